@@ -15,12 +15,10 @@ use dashboard::route::Ripple;
 use dashboard::{format, topology};
 
 /// Image size in pixels.
-const SIZE: Size = Size { width: 760.0, height: 430.0 };
+const SIZE: Size = Size { width: 760.0, height: 480.0 };
 /// Durations of the animation and of the pause before it repeats, in seconds.
 const ANIMATION_S: f64 = 3.5;
 const PAUSE_S: f64 = 2.5;
-/// Angle of the ring labels, as a fraction of a full turn.
-const LABEL_ANGLE: f64 = 0.12;
 
 const STYLE: &str = "<style>
 :root { --ink: #1c1a22; --soft: #5d5962; --paper: #fbfaf7; --seed: #d6d1ca; --news: #6b2fd9 }
@@ -48,7 +46,8 @@ fn reveal_at(second: f64) -> String {
 
 fn svg(model: &Model) -> Option<String> {
     let file = model.latest_file()?;
-    let shown = topology::topology(model, Some(&Ripple { file: file.clone(), is_by_hops: false }));
+    let mut shown = topology::topology(model, Some(&Ripple { file: file.clone(), is_by_hops: false }));
+    shown.parts.clear();
     let mut scene = Scene::default();
     scene.arrange(&shown, SIZE, true);
     let (axis, middle) = (scene.axis?, scene.middle());
@@ -60,18 +59,15 @@ fn svg(model: &Model) -> Option<String> {
     let mut labels = Vec::new();
     for ms in axis.marks() {
         let reach = scene.ring(axis, Some(ms));
-        let Point { x, y } = Polar { turn: LABEL_ANGLE, reach }.from(middle);
+        let Point { x, y } = Polar { turn: scene.names_at, reach }.from(middle);
         parts.push(format!("<circle class=\"ring\" cx=\"{}\" cy=\"{}\" r=\"{reach:.1}\"/>", middle.x, middle.y));
         labels.push(format!("<text x=\"{x:.1}\" y=\"{y:.1}\">{}</text>", axis.name(ms)));
     }
     for (sender, receiver) in &scene.links {
         let (Some(sender), Some(receiver)) = (scene.nodes.get(sender), scene.nodes.get(receiver)) else { continue };
         let Point { x, y } = sender.at.from(middle);
-        let curves = sender
-            .at
-            .curves_to(receiver.at, middle)
-            .map(|[a, b, end]| format!("C{:.1} {:.1} {:.1} {:.1} {:.1} {:.1}", a.x, a.y, b.x, b.y, end.x, end.y));
-        let path = curves.concat();
+        let end = receiver.at.from(middle);
+        let path = format!("L{:.1} {:.1}", end.x, end.y);
         parts.push(format!("<path class=\"way\" d=\"M{x:.1} {y:.1}{path}\">{}</path>", reveal_at(second(receiver)?)));
     }
     for (_, node) in scene.nodes.entries() {

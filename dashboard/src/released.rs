@@ -10,6 +10,58 @@ impl crate::route::Tab {
     pub const ALL: [Self; 5] = [Self::Live, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 }
 
+pub(crate) mod layout {
+    use std::f64::consts::TAU;
+
+    use crate::layout::{Point, Polar};
+
+    /// Fraction of a link's path covered by one Bézier segment.
+    const SEGMENT_LENGTH: f64 = 0.25;
+    /// Start of each Bézier segment, as a fraction of the path. A segment spans at most an eighth of a turn.
+    const SEGMENT_STARTS: [f64; 4] = [0.0, 0.25, 0.5, 0.75];
+
+    impl Polar {
+        /// Approximates the spiral to `other` with cubic Bézier segments, each given as two control points and an end
+        /// point.
+        pub fn curves_to(self, other: Self, centre: Point) -> [[Point; 3]; SEGMENT_STARTS.len()] {
+            let out = (other.reach - self.reach) * SEGMENT_LENGTH / 3.0;
+            let along = self.angle_to(other) * SEGMENT_LENGTH * TAU / 3.0;
+            // A control point is offset by a third of the velocity, radially and tangentially.
+            let control_point = |at: Self, sign: f64| {
+                let outwards = Self { reach: out * sign, ..at }.from(at.from(centre));
+                Self { turn: (at.turn + 0.25).fract(), reach: at.reach * along * sign }.from(outwards)
+            };
+            SEGMENT_STARTS.map(|start| {
+                let end = self.towards(other, start + SEGMENT_LENGTH);
+                [control_point(self.towards(other, start), 1.0), control_point(end, -1.0), end.from(centre)]
+            })
+        }
+    }
+
+    /// Returns the indices of `slots`, sorted clockwise from the top.
+    pub fn clockwise(slots: impl Iterator<Item = u32>) -> Vec<usize> {
+        let mut slots: Vec<_> = slots.zip(0..).collect();
+        slots.sort_unstable();
+        slots.into_iter().map(|(_, index)| index).collect()
+    }
+}
+
+pub(crate) mod labels {
+    use std::collections::BTreeSet;
+
+    use shared::ids::PeerId;
+
+    use crate::layout::labels::{Label, annotate};
+    use crate::layout::scene::Scene;
+
+    /// Lays out the labels of `scene`. A crowded or `sparse` graph labels only the server, the slowest peer and peers that
+    /// are selected or have a problem.
+    pub fn place(scene: &Scene, selected: &BTreeSet<PeerId>, font_size: f64, sparse: bool) -> Vec<Label> {
+        let annotations = annotate(scene, selected, font_size, sparse);
+        annotations.labels.into_iter().chain(annotations.server).collect()
+    }
+}
+
 mod scene {
     use crate::layout::Size;
     use crate::layout::scene::{Graph, Scene, Topology};
@@ -176,10 +228,17 @@ pub(crate) mod views {
 #[cfg(feature = "views")]
 pub(crate) mod status {
     use leptos::prelude::*;
+    use shared::ids::PeerId;
 
     use crate::format;
     use crate::model::Model;
     use crate::views::list;
+    use crate::views::status::peer_summary;
+
+    /// Renders a peer's name, state, and numbers of files and neighbours, or `None` for an unknown peer.
+    pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
+        peer_summary(model, peer, None)
+    }
 
     /// Renders the active conditions as list items.
     pub fn conditions(model: &Model, utc_offset_min: i32) -> AnyView {

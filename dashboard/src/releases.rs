@@ -10,10 +10,12 @@ pub(crate) mod tests;
 
 use std::collections::BTreeMap;
 
+use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, TrialOut};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::format::printable;
+use shared::wire::fleet::MachineState;
 
 use crate::fleet::fold;
 use crate::format::{counted, natural, seconds};
@@ -268,6 +270,16 @@ pub fn machine_label(machine: &ReleaseMachine) -> &'static str {
 /// Returns counts such as `1 failed, 11 live`.
 pub fn tally(cells: &[(&str, u32)]) -> String {
     cells.iter().map(|(label, count)| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
+}
+
+/// Describes a machine's releases, such as `runs ci/shop v3`. Returns `None` if it has reported none.
+pub fn running(machine: &MachineOut) -> Option<String> {
+    let describe = |release: &RunningOut| {
+        format!("{} v{}{}", release.name, release.version, if release.candidate { " candidate" } else { "" })
+    };
+    let releases: Vec<_> = machine.runs.iter().map(describe).collect();
+    let verb = if machine.state == MachineState::Online { "runs" } else { "last ran" };
+    (!releases.is_empty()).then(|| format!("{verb} {}", named(&releases)))
 }
 
 /// Lists the first few names, and counts the others.

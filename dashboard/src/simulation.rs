@@ -18,7 +18,6 @@ use shared::wire::overview::Overview;
 use shared::wire::stream::StreamFrame;
 
 use crate::format;
-use crate::layout::clockwise;
 use crate::model::Model;
 use crate::playback::Playback;
 use crate::route::Tab;
@@ -257,10 +256,7 @@ impl Simulation {
                 hosts.filter(|host| !alive.contains(host)).map(|host| Action::Start(host, contact)).collect()
             }
             // Split into the graph's left and right halves, so that the partition is visible.
-            ManualAction::Part => {
-                let round = clockwise((0..).take(self.hosts)).into_iter().enumerate();
-                round.map(|(number, host)| Action::Partition(host, u8::from(number * 2 >= self.hosts))).collect()
-            }
+            ManualAction::Part => hosts.map(|host| Action::Partition(host, u8::from(host * 2 >= self.hosts))).collect(),
             ManualAction::Heal => hosts
                 .flat_map(|host| [Action::Partition(host, 0), Action::Pause(host, false), Action::Slow(host, 0)])
                 .collect(),

@@ -33,7 +33,7 @@ pub fn App() -> impl IntoView {
     session.connect();
     track_identity(session);
     let findings = Findings::track(session);
-    choose_landing_page(findings);
+    choose_landing_page(session, findings);
     track_title(session, findings);
     effect(|| {
         track_header_height();
@@ -96,16 +96,18 @@ fn lazy_view(session: Session, tab: Tab, loader: Loader) -> impl IntoView {
     }
 }
 
-/// Opens the Releases view if a name is deployed, unless the URL or the user has chosen a view.
-fn choose_landing_page(findings: Findings) {
+/// Opens the Releases view if a name is deployed, unless the URL or the user has chosen a view. The demonstration stays
+/// on Live.
+fn choose_landing_page(session: Session, findings: Findings) {
     let mut has_chosen = false;
     effect(move || {
-        if has_chosen {
+        // `in_cluster` comes with the response that says whether this is the demonstration.
+        if has_chosen || session.in_cluster.get().is_none() {
             return;
         }
         let Some(is_empty) = findings.releases.map(Vec::is_empty) else { return };
         has_chosen = true;
-        if !is_empty && server_url::fragment().is_empty() {
+        if !is_empty && !user::has_demo() && server_url::fragment().is_empty() {
             drop(location().replace(RELEASES));
         }
     });

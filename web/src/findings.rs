@@ -2,12 +2,14 @@
 
 use dashboard::layout::overlay::Overlay;
 use dashboard::problems;
+use dashboard::small_map::SmallMap;
 use gloo_timers::future::TimeoutFuture;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::readiness::ReceiverCondition;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
+use shared::ids::{FileId, PeerId};
 use shared::wire::overview::Overview;
 
 use crate::components::reactive::effect;
@@ -27,6 +29,8 @@ pub(crate) struct Findings {
     pub(crate) receivers: RwSignal<Option<ReceiverCondition>>,
     /// What the map shows of the name that is chosen in the Live view.
     pub(crate) overlay: RwSignal<Overlay>,
+    /// What each machine runs, for the peer list.
+    pub(crate) running: RwSignal<SmallMap<PeerId, String>>,
 }
 
 impl Findings {
@@ -37,6 +41,7 @@ impl Findings {
             deliveries: Fetched::new(),
             receivers: RwSignal::default(),
             overlay: RwSignal::default(),
+            running: RwSignal::default(),
         };
         let holds = move |test: fn(&Overview) -> bool| session.model.with(|model| model.overview().is_some_and(test));
         let has_failures = move || holds(|overview| overview.machines().any(|(_, machine)| machine.files_failed > 0));
@@ -83,6 +88,11 @@ impl Findings {
             session.model.maybe_update(|model| model.set_attention(attention));
         });
         findings
+    }
+
+    /// Returns whether machines deploy `file`. Reactive.
+    pub(crate) fn is_deployed(self, file: &FileId) -> bool {
+        self.releases.or_default(|all| all.iter().any(|release| release.id == file.as_str()))
     }
 
     /// Reactive.

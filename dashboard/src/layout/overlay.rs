@@ -3,6 +3,7 @@
 use shared::ids::PeerId;
 
 use crate::layout::status::Status;
+use crate::layout::zones::Zones;
 use crate::small_map::SmallMap;
 
 /// How a state is drawn, and named in the legend.
@@ -22,23 +23,13 @@ pub struct Mark {
     pub caption: String,
     /// Whether the machine is named even in a crowded graph.
     pub is_exception: bool,
-    /// Replaces the peer's own slot.
-    pub slot: Option<u32>,
-}
-
-/// The wedge of the map that has the machines of one zone. Angles are in turns.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Sector {
-    pub zone: String,
-    pub start: f64,
-    pub middle: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Overlay {
     /// Empty if the map shows the peers.
     pub marks: SmallMap<PeerId, Mark>,
-    pub sectors: Vec<Sector>,
+    pub zones: Zones,
     pub legend: Vec<Symbol>,
 }
 

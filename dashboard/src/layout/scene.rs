@@ -1,14 +1,14 @@
 //! Animation state of the topology graph: computes node and message positions from the current time.
 
-use std::f64::consts::TAU;
-
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
 use crate::layout::axis::Axis;
-use crate::layout::overlay::{Mark, Overlay, Sector};
+use crate::layout::frame::{Contents, Frame};
+use crate::layout::overlay::{Mark, Overlay};
 use crate::layout::status::Status;
-use crate::layout::{Point, Polar, Size, Slots};
+use crate::layout::zones::Sector;
+use crate::layout::{Point, Polar, Size, Slots, count};
 use crate::small_map::SmallMap;
 
 /// Duration of a message's animation along one link. Real hops take under a millisecond, too fast to see.
@@ -20,27 +20,16 @@ const EASING_RATE: f64 = 0.007;
 /// A node snaps to its target within this distance, in CSS pixels.
 const SNAP_DISTANCE: f64 = 0.3;
 /// Radii at which the axis starts and ends, as fractions of the graph's radius.
-const INNER_RING: f64 = 0.18;
-const OUTER_RING: f64 = 0.88;
+const INNER_RING: f64 = 0.3;
+const OUTER_RING: f64 = 0.92;
 /// Hit-test radius: half of the 24-pixel minimum target size in WCAG 2.2, 2.5.8.
 const HIT_RADIUS: f64 = 12.0;
-/// Number of points sampled when hit-testing a link, enough to keep them less than a touch target apart.
-const LINK_SAMPLES: u32 = 64;
-/// Margin for a node and its label, in CSS pixels.
-const MARGIN: f64 = 30.0;
-/// Space reserved for server components and their labels, when drawn beside or below the peers.
-const SIDE_SPACE: f64 = 70.0;
-const BOTTOM_SPACE: f64 = 36.0;
-/// Distance of server components from the outermost peers, and from each other.
-const COMPONENT_OFFSET: f64 = 30.0;
-const COMPONENT_SPACING: f64 = 72.0;
-/// Width of the longest label of a server component.
-const COMPONENT_LABEL_WIDTH: f64 = 135.0;
-/// Angle between consecutive server components on the rings, and the step by which they avoid peers, in turns.
-const COMPONENT_TURN: f64 = 0.11;
-const AVOIDANCE_TURN: f64 = 0.03;
+/// The font size for which the distances are chosen.
+const USUAL_FONT_SIZE: f64 = 13.0;
+/// Width of the server's box, which has its name inside.
+const SERVER_WIDTH: f64 = 60.0;
 /// Half the width of a server component's square.
-pub const COMPONENT_RADIUS: f64 = 6.5;
+pub const COMPONENT_RADIUS: f64 = 13.0;
 /// Maximum radius of a peer's mark. Marks shrink in crowded graphs.
 const MARK_RADIUS: f64 = 16.0;
 /// Minimum radius of a peer with a problem, unless so many have one that they would hide the rest.
@@ -50,8 +39,6 @@ const MAX_ENLARGED: usize = 40;
 const RING_SCALE: f64 = 0.75;
 /// Shortest time axis. An update crosses a local network in a few milliseconds.
 const MIN_AXIS_MS: u32 = 10;
-/// Number of candidate angles for the ring labels. Chosen so that candidates are less than a label's height apart.
-const LABEL_ANGLES: u32 = 32;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
@@ -120,9 +107,7 @@ pub struct ServerComponent {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ComponentNode {
     pub part: ServerComponent,
-    /// Current animated position.
     pub at: Polar,
-    pub(super) target: Polar,
 }
 
 /// The kind of graph element that the user last selected.
@@ -206,17 +191,24 @@ pub struct Scene {
     pub slots: Slots,
     /// The scale of the graph's concentric rings, present while a file version's propagation is shown.
     pub axis: Option<Axis>,
-    /// Whether server components are drawn below the peers instead of beside them.
+    /// Whether server components are drawn above the peers instead of beside them.
     pub is_tall: bool,
     /// Angle of the ring labels in turns, chosen to avoid peers.
     pub names_at: f64,
     #[doc(hidden)] // internal
     pub overlay: Overlay,
-    /// Distance from the centre to the outermost peers.
-    radius: f64,
+    /// The size of the labels for which to leave room, if it is larger than usual.
+    #[doc(hidden)] // internal
+    pub font_size: f64,
+    /// The peer under the pointer, or whose row has the focus.
+    #[doc(hidden)] // internal
+    pub hovered: Option<PeerId>,
+    pub(super) sectors: Vec<Sector>,
+    pub(super) frame: Frame,
+    /// The origin peer, which stands at the gate and has no slot.
+    pub(super) server: Option<PeerId>,
     /// Number of peers with a problem.
     problems: usize,
-    size: Size,
     last_ms: f64,
 }
 
@@ -224,34 +216,31 @@ impl Scene {
     /// Lays out `graph`. If `still` is set, nodes move to their positions without animation.
     pub fn show(&mut self, graph: &Graph, size: Size, still: bool) {
         let topology = &graph.topology;
-        let still = still || self.size != size || self.nodes.entries().is_empty();
-        self.size = size;
-        (self.radius, self.is_tall) = fit_radius(size, !topology.parts.is_empty());
-        let last = topology.peers.iter().map(|(_, slot, ..)| slot).max();
-        self.slots = Slots::fit(last.map_or(0, |last| last + 1), self.radius);
+        let still = still || self.frame.size != size || self.nodes.entries().is_empty();
+        let slots = self.divide(topology, size);
+
         let propagation = topology.wave.as_ref();
         self.axis = propagation.map(|propagation| {
             let last = propagation.told.entries().iter().filter_map(|(_, progress)| progress.after).max().unwrap_or(0);
             if propagation.is_by_hops { Axis::of_hops(last) } else { Axis::from_decade(MIN_AXIS_MS, last) }
         });
         self.entry = propagation.map_or(graph.last_entry, |propagation| propagation.entry);
+
         let mut nodes = SmallMap::new();
-        for (peer, slot, state, label) in &topology.peers {
+        for (peer, _, state, label) in &topology.peers {
             let progress = propagation.and_then(|propagation| propagation.told.get(peer).copied());
-            let mark = self.overlay.marks.get(peer);
-            let slot = mark.and_then(|mark| mark.slot).unwrap_or(*slot);
-            let place = self.slots.place(slot);
-            let reach =
-                self.axis.map_or(place.reach, |axis| self.ring(axis, progress.and_then(|progress| progress.after)));
-            let target = Polar { reach, ..place };
+            let slot = slots.get(peer).copied();
+            let target = self.target(slot, progress.and_then(|progress| progress.after));
+            let slot = slot.unwrap_or(self.slots.count());
             let at = self.nodes.get(peer).map_or(Polar { reach: 0.0, ..target }, |node| node.at);
             let at = if still { target } else { at };
+
             let status = graph.statuses.get(peer).copied().unwrap_or_else(|| match propagation {
                 Some(_) => Status::from(*state).traced(progress.map(|progress| progress.held_percent), false),
                 None => Status::from(*state),
             });
             let is_covered = self.overlay.covers(status);
-            let mark = mark.filter(|_| is_covered).cloned();
+            let mark = if is_covered { self.overlay.marks.get(peer).cloned() } else { None };
             let status = mark.as_ref().map_or(if is_covered { Status::Pending } else { status }, |it| it.symbol.shape);
             nodes.put(
                 *peer,
@@ -260,8 +249,7 @@ impl Scene {
         }
         self.problems = nodes.entries().iter().filter(|(_, node)| node.stands_out()).count();
         self.nodes = nodes;
-        self.place_components(&topology.parts, still);
-        self.names_at = self.widest_gap();
+
         let shown = |(a, b): &&(PeerId, PeerId)| self.nodes.has(a) && self.nodes.has(b);
         self.links = propagation
             .map_or(&topology.links, |propagation| &propagation.links)
@@ -271,92 +259,125 @@ impl Scene {
             .collect();
     }
 
-    /// Positions the server components in a column beside the peers or a row below them. A component that handled the
-    /// traced version moves to the ring for that time, and the API to the centre.
-    fn place_components(&mut self, parts: &[ServerComponent], still: bool) {
-        // A wide canvas has space for the peers' labels between them and the components.
-        let spare = self.size.width / 2.0 - self.radius - COMPONENT_OFFSET - COMPONENT_LABEL_WIDTH;
-        let reach = self.radius + COMPONENT_OFFSET + spare.clamp(0.0, SIDE_SPACE);
-        let middle = if self.is_tall { 0.5 } else { 0.75 };
-        let mut before_middle = f64::from(u32::try_from(parts.len()).unwrap_or(0).saturating_sub(1)) / 2.0;
-        let mut nodes: Vec<ComponentNode> = Vec::with_capacity(parts.len());
-        for part in parts {
-            let ring = self.axis.zip(part.after_ms).map(|(axis, ms)| self.ring(axis, Some(ms)));
-            let target = match (ring, nodes.last()) {
-                (None, _) => Polar { turn: middle + before_middle * COMPONENT_SPACING / (TAU * reach), reach },
-                (Some(_), None) => Polar { turn: middle + 2.0 * COMPONENT_TURN, reach: 0.0 },
-                (Some(ring), Some(previous)) => self.clear_of_peers(previous.target.turn - COMPONENT_TURN, ring),
-            };
-            let before = self.stations.get(nodes.len()).filter(|_| !still);
-            nodes.push(ComponentNode {
-                part: part.clone(),
-                at: before.map_or(target, |component| component.at),
-                target,
-            });
-            before_middle -= 1.0;
-        }
-        self.stations = nodes;
+    /// Places the pipeline, the circle and its zones, and returns the slot of each peer except the server.
+    fn divide(&mut self, topology: &Topology, size: Size) -> SmallMap<PeerId, u32> {
+        let all = topology.peers.iter();
+        self.server = all.clone().find(|(_, _, state, _)| *state == PeerState::Origin).map(|(peer, ..)| *peer);
+        let peers: Vec<_> = all.clone().map(|(peer, ..)| *peer).filter(|peer| Some(*peer) != self.server).collect();
+        // A remark after the name comes and goes.
+        let lengths = all.map(|(.., label)| label.chars().take_while(|character| *character != ' ').count());
+        let contents = Contents {
+            components: count(topology.parts.len()),
+            peers: count(peers.len()),
+            longest_name: count(lengths.max().unwrap_or(0)),
+            text_scale: self.text_scale(),
+        };
+        let frame = Frame::fit(size, contents);
+        self.frame = frame;
+        self.is_tall = frame.is_tall;
+
+        let parts = topology.parts.iter().zip((1..=contents.components).rev());
+        self.stations =
+            parts.map(|(part, steps)| ComponentNode { part: part.clone(), at: frame.component(steps) }).collect();
+
+        let seating = self.overlay.zones.seat(&peers);
+        let has_gate = self.server.is_some() || contents.components > 0;
+        self.names_at = if has_gate { frame.gate().turn } else { 0.0 };
+        self.slots = if has_gate {
+            Slots::beside_gate(seating.count, frame.radius, frame.gate().turn)
+        } else {
+            Slots::fit(seating.count, frame.radius)
+        };
+        self.sectors = seating.sectors;
+        seating.slots
     }
 
-    /// Returns the first position anticlockwise from `turn` at which a server component covers no peer, if one is near.
-    fn clear_of_peers(&self, turn: f64, reach: f64) -> Polar {
-        let position = |step: u32| Polar { turn: (turn + 1.0 - f64::from(step) * AVOIDANCE_TURN).fract(), reach };
-        let is_clear = |at: &Polar| {
-            let distance = |node: &Node| node.target.from(self.middle()).distance(at.from(self.middle()));
-            self.nodes
-                .entries()
-                .iter()
-                .all(|(_, node)| distance(node) > self.mark_radius(node) + 2.0 * COMPONENT_RADIUS)
-        };
-        (0..8).map(position).find(is_clear).unwrap_or(position(0))
+    /// Returns the position of the peer in `slot`, or else of the server. A ripple changes only the distance from the centre.
+    fn target(&self, slot: Option<u32>, after: Option<u64>) -> Polar {
+        let place = slot.map_or(self.frame.gate(), |slot| self.slots.place(slot));
+        let Some(axis) = self.axis else { return place };
+        let is_source = slot.is_none() && after == Some(0);
+        Polar { reach: if is_source { 0.0 } else { self.ring(axis, after) }, ..place }
+    }
+
+    fn text_scale(&self) -> f64 {
+        (self.font_size / USUAL_FONT_SIZE).max(1.0)
     }
 
     pub fn mark_radius(&self, node: &Node) -> f64 {
-        let scale = if self.axis.is_some() { RING_SCALE } else { 1.0 };
-        let radius = (self.slots.distance() * 0.3).clamp(2.5, MARK_RADIUS) * scale;
+        let radius = self.usual_radius() * if self.axis.is_some() { RING_SCALE } else { 1.0 };
         if node.stands_out() && self.problems <= MAX_ENLARGED { radius.max(PROBLEM_RADIUS) } else { radius }
     }
 
-    /// Returns the peer to which the last server component is connected, and whether it is the known entry peer. Until
-    /// that is known, the nearest running peer stands for the overlay.
+    /// Returns the radius of an ordinary mark on the map.
+    #[doc(hidden)] // internal
+    pub fn usual_radius(&self) -> f64 {
+        (self.slots.distance() * 0.34).min(self.frame.radius / 8.0).clamp(2.0, MARK_RADIUS)
+    }
+
+    /// Returns the radius of the disc that contains all links, and all marks except the server's.
+    pub(super) fn rim(&self) -> f64 {
+        self.frame.radius + self.usual_radius().max(PROBLEM_RADIUS)
+    }
+
+    /// Returns the centre and size of the server's box.
+    #[doc(hidden)] // internal
+    pub fn server_box(&self) -> Option<(Point, Size)> {
+        let size = Size { width: SERVER_WIDTH * self.text_scale(), height: 2.0 * COMPONENT_RADIUS + 2.0 };
+        Some((self.position(&self.server?)?, size))
+    }
+
+    /// Returns where the pipeline meets the circle.
+    #[doc(hidden)] // internal
+    pub fn gate(&self) -> Point {
+        self.frame.gate().from(self.middle())
+    }
+
+    fn position(&self, peer: &PeerId) -> Option<Point> {
+        Some(self.nodes.get(peer)?.at.from(self.middle()))
+    }
+
+    /// Returns the ends of a link.
+    #[doc(hidden)] // internal
+    pub fn line(&self, (from, to): &(PeerId, PeerId)) -> Option<[Point; 2]> {
+        Some([self.position(from)?, self.position(to)?])
+    }
+
+    /// Returns the peers at the other ends of the links of `peer`.
+    #[doc(hidden)] // internal
+    pub fn neighbours(&self, peer: PeerId) -> Vec<PeerId> {
+        let links = self.links.iter().filter(|(from, to)| *from == peer || *to == peer);
+        links.map(|(from, to)| if *from == peer { *to } else { *from }).collect()
+    }
+
+    /// Returns the peer to which the last server component is connected, and whether that is certain. It is the server on
+    /// the map, and the entry peer in a ripple. Without either, the nearest running peer stands for the overlay.
     pub fn pipeline_end(&self) -> Option<(&Node, bool)> {
-        let last = self.stations.last()?.target.from(self.middle());
-        if let Some(entry) = self.entry.and_then(|entry| self.nodes.get(&entry)) {
-            return Some((entry, true));
+        let last = self.stations.last()?.at.from(self.middle());
+        let known = if self.axis.is_some() { self.entry } else { self.server.or(self.entry) };
+        if let Some(node) = known.or(self.server).and_then(|peer| self.nodes.get(&peer)) {
+            return Some((node, known.is_some()));
         }
+
         let distance = |node: &Node| node.target.from(self.middle()).distance(last);
         let nodes = self.nodes.entries().iter().map(|(_, node)| node);
         let running = nodes.filter(|node| node.state.runs() || node.state == PeerState::Remote);
         Some((running.min_by(|one, other| distance(one).total_cmp(&distance(other)))?, false))
     }
 
-    /// Returns the angle furthest from any peer or server component.
-    fn widest_gap(&self) -> f64 {
-        let nodes = self.nodes.entries().iter().map(|(_, node)| node.target);
-        let taken: Vec<Polar> = nodes.chain(self.stations.iter().map(|component| component.target)).collect();
-        let gap = |turn: f64| {
-            let names = Polar { turn, reach: 0.0 };
-            taken.iter().map(|target| names.angle_to(*target).abs()).fold(1.0, f64::min)
-        };
-        let (mut widest, mut found) = (0.0, 0.0);
-        for turn in (0..LABEL_ANGLES).map(|step| f64::from(step) / f64::from(LABEL_ANGLES)) {
-            if gap(turn) > widest {
-                (widest, found) = (gap(turn), turn);
-            }
-        }
-        found
-    }
-
     /// Maps an axis value to a radius. `None` maps to the edge of the graph, outside all rings.
     pub fn ring(&self, axis: Axis, after: Option<u64>) -> f64 {
-        let (inner, outer) = (self.radius * INNER_RING, self.radius * OUTER_RING);
-        after.map_or(self.radius, |after| inner + (outer - inner) * axis.share(after))
+        self.frame.radius * after.map_or(1.0, |after| INNER_RING + (OUTER_RING - INNER_RING) * axis.share(after))
     }
 
-    /// Returns the outer end of the line at which a sector begins, and the place of its name.
+    /// Returns two opposite corners of each zone's arc: the outer one at its start, and the inner one at its end. Their
+    /// angles can exceed one turn.
     #[doc(hidden)] // internal
-    pub fn outline(&self, sector: &Sector) -> [Polar; 2] {
-        [sector.start, sector.middle].map(|turn| Polar { turn, reach: self.radius + COMPONENT_RADIUS })
+    pub fn zone_arcs(&self) -> impl Iterator<Item = [Polar; 2]> {
+        self.sectors.iter().map(|sector| {
+            let start = Polar { turn: self.slots.turn(sector.first), reach: self.frame.radius };
+            [start, Polar { turn: self.slots.turn(sector.last), reach: self.slots.inner_radius() }]
+        })
     }
 
     /// Returns the peer nearest to `at`, if it is within the hit-test radius.
@@ -364,22 +385,18 @@ impl Scene {
         let distance = |node: &Node| node.at.from(self.middle()).distance(at);
         let near = self.nodes.entries().iter().map(|(peer, node)| (*peer, distance(node)));
         let nearest = near.min_by(|(_, one), (_, other)| one.total_cmp(other));
-        nearest.filter(|(_, distance)| *distance <= HIT_RADIUS.max(MARK_RADIUS)).map(|(peer, _)| peer)
+        let (peer, distance) = nearest?;
+        (distance <= if Some(peer) == self.server { SERVER_WIDTH / 2.0 } else { MARK_RADIUS }).then_some(peer)
     }
 
     /// Returns the index of the server component at `at`.
     pub fn part_at(&self, at: Point) -> Option<usize> {
-        self.stations.iter().position(|component| component.at.from(self.middle()).distance(at) <= HIT_RADIUS)
+        self.stations.iter().position(|component| component.at.from(self.middle()).distance(at) <= MARK_RADIUS)
     }
 
     /// Returns the endpoints of the link nearest to `at`, if it is within half the hit-test radius.
     pub fn link_at(&self, at: Point) -> Option<(PeerId, PeerId)> {
-        let distance = |(from, to): &(PeerId, PeerId)| {
-            let (from, to) = (self.nodes.get(from)?.at, self.nodes.get(to)?.at);
-            let places = (0..=LINK_SAMPLES).map(|place| from.towards(to, f64::from(place) / f64::from(LINK_SAMPLES)));
-            Some(places.map(|place| place.from(self.middle()).distance(at)).fold(f64::MAX, f64::min))
-        };
-        let near = self.links.iter().filter_map(|link| Some((*link, distance(link)?)));
+        let near = self.links.iter().filter_map(|link| Some((*link, at.distance_to_line(self.line(link)?))));
         let nearest = near.min_by(|(_, one), (_, other)| one.total_cmp(other));
         nearest.filter(|(_, distance)| *distance <= HIT_RADIUS / 2.0).map(|(link, _)| link)
     }
@@ -400,8 +417,9 @@ impl Scene {
         peers.map(|(peer, _)| *peer).collect()
     }
 
+    /// Returns the centre of the circle.
     pub fn middle(&self) -> Point {
-        self.size.middle()
+        self.frame.centre
     }
 
     /// Starts animating a message, delayed by its hop count so that hops play in order.
@@ -415,7 +433,6 @@ impl Scene {
     /// Returns whether any node is still moving to its target position.
     pub fn glides(&self) -> bool {
         self.nodes.entries().iter().any(|(_, node)| node.at != node.target)
-            || self.stations.iter().any(|component| component.at != component.target)
     }
 
     /// Advances the animations to `now_ms` and returns whether any is still running.
@@ -425,9 +442,7 @@ impl Scene {
         // Always below 1, so a long frame cannot overshoot the target.
         let fraction = EASING_RATE * elapsed_ms / (1.0 + EASING_RATE * elapsed_ms);
         let mut moving = false;
-        let nodes = self.nodes.values_mut().map(|node| (&mut node.at, node.target));
-        for (at, target) in nodes.chain(self.stations.iter_mut().map(|component| (&mut component.at, component.target)))
-        {
+        for (at, target) in self.nodes.values_mut().map(|node| (&mut node.at, node.target)) {
             if at.from(Point::default()).distance(target.from(Point::default())) > SNAP_DISTANCE {
                 *at = at.towards(target, fraction);
                 moving = true;
@@ -441,14 +456,6 @@ impl Scene {
             .retain(|particle| now_ms < particle.starts_ms + HOP_MS && known(&particle.from) && known(&particle.to));
         moving || !self.particles.is_empty()
     }
-}
-
-/// Returns the largest graph radius that fits, and whether it requires placing server components below the peers.
-fn fit_radius(size: Size, has_parts: bool) -> (f64, bool) {
-    let (width, height) = (size.width / 2.0 - MARGIN, size.height / 2.0 - MARGIN);
-    let (beside, below) = if has_parts { (SIDE_SPACE, BOTTOM_SPACE) } else { (0.0, 0.0) };
-    let (beside, below) = ((width - beside).min(height), width.min(height - below));
-    (beside.max(below).max(10.0), below > beside)
 }
 
 #[doc(hidden)]
@@ -481,24 +488,6 @@ mod tests {
     }
 
     #[test]
-    fn removing_a_peer_keeps_positions() {
-        let mut scene = Scene::default();
-        scene.arrange(&topology(7, &[]), SIZE, true);
-        let before = scene.nodes.clone();
-        let mut fewer = topology(7, &[]);
-        fewer.peers.remove(2);
-        scene.arrange(&fewer, SIZE, true);
-        let is_where_it_was =
-            |(peer, node): &(PeerId, Node)| before.get(peer).is_none_or(|before| before.at == node.at);
-        assert!(scene.nodes.entries().iter().all(is_where_it_was));
-        // A high slot must fit on the canvas even when few peers remain.
-        let mut last = topology(7, &[]);
-        last.peers.drain(..6);
-        scene.arrange(&last, SIZE, true);
-        assert!(scene.nodes.values_mut().all(|node| node.at.reach <= SIZE.height / 2.0));
-    }
-
-    #[test]
     fn later_delivery_increases_radius_and_keeps_angle() {
         let mut scene = Scene::default();
         let [a, b, c, d] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
@@ -523,33 +512,12 @@ mod tests {
     }
 
     #[test]
-    fn server_components_move_to_their_time_ring() {
-        let part = |after_ms| ServerComponent { words: "broker".to_owned(), tone: "ink", after_ms };
-        for size in [SIZE, Size { width: 300.0, height: 420.0 }] {
-            let mut scene = Scene::default();
-            let mut shown = Topology { parts: vec![part(None); 4], ..topology(12, &[]) };
-            scene.arrange(&shown, size, true);
-            let outermost = scene.nodes.entries().iter().map(|(_, node)| node.at.reach).fold(0.0, f64::max);
-            for component in &scene.stations {
-                let at = component.at.from(scene.middle());
-                let is_inside = at.x > 0.0 && at.y > 0.0 && at.x < size.width && at.y < size.height;
-                assert!(component.at.reach > outermost && is_inside, "{size:?} {at:?}");
-            }
-            let before = scene.stations.clone();
-            shown.parts = vec![part(Some(0)), part(Some(40)), part(Some(99)), part(None)];
-            shown.wave = Some(Propagation::default());
-            scene.arrange(&shown, size, true);
-            let reaches: Vec<f64> = scene.stations.iter().map(|component| component.at.reach).collect();
-            assert!(reaches.is_sorted() && reaches.last() == Some(&before[3].at.reach), "{reaches:?}");
-        }
-    }
-
-    #[test]
     fn pipeline_is_connected_to_the_overlay() {
         let parts = vec![ServerComponent { words: "bridge".to_owned(), tone: "ink", after_ms: None }];
         let mut graph = Graph { topology: Topology { parts, ..topology(3, &[]) }, ..Graph::default() };
+        graph.topology.peers[0].2 = PeerState::Killed;
         let mut scene = Scene::default();
-        for (entry, expected) in [(None, (2, false)), (Some(PeerId([1; 32])), (0, true))] {
+        for (entry, expected) in [(None, (2, false)), (Some(PeerId([2; 32])), (1, true))] {
             graph.last_entry = entry;
             scene.show(&graph, SIZE, true);
             assert_eq!(scene.pipeline_end().map(|(node, is_entry)| (node.slot, is_entry)), Some(expected));

@@ -8,12 +8,9 @@ use shared::ids::PeerId;
 
 use super::stages::by_name;
 use super::{live_version, machine_label, named, runs_withdrawn};
-use crate::layout::overlay::{Mark, Overlay, Sector, Symbol};
+use crate::layout::overlay::{Mark, Overlay, Symbol};
 use crate::layout::status::Status;
-use crate::layout::{Slots, clockwise};
 
-/// Above this number of machines, the map groups them by zone.
-const MAX_SCATTERED: usize = 24;
 const NOT_STARTED: Symbol = Symbol { shape: Status::Unknown, tone: "idle", label: "not started" };
 const BYSTANDER: Symbol = Symbol { shape: Status::Pending, tone: "idle", label: "does not deploy it" };
 
@@ -51,24 +48,24 @@ fn symbol(machine: &ReleaseMachine) -> (Symbol, bool) {
     (Symbol { shape, tone, label }, is_exception)
 }
 
-/// `slots` has the place of each peer on the map. `release` must list all its machines.
-pub fn overlay(release: &ReleaseOut, slots: &BTreeMap<PeerId, u32>) -> Overlay {
-    let (moved, sectors) = arrange(release, slots);
-    let mut overlay = Overlay { sectors, ..Overlay::default() };
+/// `peers` are those on the map, except the server. `release` must list all its machines.
+pub fn overlay(release: &ReleaseOut, peers: &[PeerId]) -> Overlay {
+    let mut overlay = Overlay::default();
     for machine in &release.machines {
         let (symbol, is_exception) = symbol(machine);
         let caption = match symbol.label {
             "reverted" => format!("back on {}", live_version(machine)),
             "refused" => format!("stays on {}", live_version(machine)),
+            label if is_exception && machine.live_version.is_none() => label.to_owned(),
             label if is_exception => format!("{} {label}", live_version(machine)),
             _ => live_version(machine),
         };
-        overlay.marks.put(machine.id, Mark { symbol, caption, is_exception, slot: moved.get(&machine.id).copied() });
+        overlay.marks.put(machine.id, Mark { symbol, caption, is_exception });
         if symbol.label != "offline" && !overlay.legend.contains(&symbol) {
             overlay.legend.push(symbol);
         }
     }
-    overlay.legend.extend(slots.keys().any(|peer| !overlay.marks.has(peer)).then_some(BYSTANDER));
+    overlay.legend.extend(peers.iter().any(|peer| !overlay.marks.has(peer)).then_some(BYSTANDER));
     overlay
 }
 
@@ -81,28 +78,6 @@ fn by_zone(release: &ReleaseOut) -> BTreeMap<String, Vec<&ReleaseMachine>> {
             .push(machine);
     }
     zones
-}
-
-/// Exchanges the slots of a large fleet, so that each zone fills one sector.
-fn arrange(release: &ReleaseOut, slots: &BTreeMap<PeerId, u32>) -> (BTreeMap<PeerId, u32>, Vec<Sector>) {
-    let zones = by_zone(release);
-    if release.machines.len() <= MAX_SCATTERED || zones.len() < 2 {
-        return Default::default();
-    }
-    let taken: Vec<_> = release.machines.iter().filter_map(|machine| slots.get(&machine.id).copied()).collect();
-    let mut free = clockwise(taken.iter().copied()).into_iter().filter_map(|index| taken.get(index).copied());
-    let turn = |(_, slot): &(PeerId, u32)| Slots::default().place(*slot).turn;
-    let mut moved = BTreeMap::new();
-    let mut sectors = Vec::new();
-    for (zone, machines) in zones {
-        let placed: Vec<_> =
-            machines.iter().map(|it| it.id).filter(|id| slots.contains_key(id)).zip(&mut free).collect();
-        if let Some((first, last)) = placed.first().zip(placed.last()) {
-            sectors.push(Sector { zone, start: turn(first), middle: f64::midpoint(turn(first), turn(last)) });
-        }
-        moved.extend(placed);
-    }
-    (moved, sectors)
 }
 
 /// Puts the map into words, with a line for each zone that names the exceptions and counts the other machines.

@@ -200,12 +200,10 @@ fn large_fleet_is_grouped_by_zone_and_only_its_exceptions_are_named() {
         graph.topology.peers.push((machine.id, number.into(), state, machine.name.clone()));
     }
     assert_eq!(map::lines(&release), ["eu: failed-0 failed on v6 · 99 live on v6", "us: 100 live on v6"]);
-    let slots = graph.topology.peers.iter().map(|(id, slot, ..)| (*id, *slot)).collect();
+    let peers: Vec<_> = graph.topology.peers.iter().map(|(id, ..)| *id).collect();
     let mut scene = Scene::default();
-    scene.overlay = map::overlay(&release, &slots);
+    scene.overlay = map::overlay(&release, &peers);
     scene.show(&graph, Size { width: 800.0, height: 600.0 }, true);
-    let border = scene.overlay.sectors[1].start;
-    assert!(scene.nodes.entries().iter().all(|(id, node)| (node.at.turn < border) == (id.0[0] % 2 == 0)));
     let labels = labels::place(&scene, &std::collections::BTreeSet::new(), 13.0, false);
-    assert_eq!(labels.iter().map(|label| &*label.text).collect::<Vec<_>>(), ["eu", "us", "failed-0 · v6 failed"]);
+    assert_eq!(labels.iter().map(|label| &*label.text).collect::<Vec<_>>(), ["failed-0", "v6 failed"]);
 }

@@ -11,7 +11,6 @@ use shared::wire::rest::FileOut;
 
 use super::list;
 use crate::format;
-use crate::layout::clockwise;
 use crate::model::Model;
 use crate::model::rollout::summary;
 use crate::model::trace::{pending_downloads, reach_summary};
@@ -116,11 +115,11 @@ fn complete_bar(reach: &Reach) -> AnyView {
     bar(have.saturating_add(elsewhere).into(), paths.into_any())
 }
 
-/// Renders one cell per peer, in the graph's clockwise order: full height with the content, half with only metadata.
+/// Renders one cell per peer, in order of arrival: full height with the content, half with only metadata.
 fn cells(overview: &Overview, view: &FileView) -> AnyView {
     let is_member = |state: PeerState| state.takes_part() || state == PeerState::Killed;
-    let members: Vec<_> = overview.peers.iter().filter(|(_, peer)| is_member(peer.state)).collect();
-    let order = clockwise(members.iter().map(|(_, peer)| peer.slot));
+    let mut members: Vec<_> = overview.peers.iter().filter(|(_, peer)| is_member(peer.state)).collect();
+    members.sort_unstable_by_key(|(_, peer)| peer.slot);
     let cell = |(number, (peer, PeerView { state, .. })): (usize, &(&PeerId, &PeerView))| {
         let (knows, holds) = (view.is_current_at(peer), view.is_whole_at(peer));
         let (height, tone) = match (holds, knows) {
@@ -131,7 +130,7 @@ fn cells(overview: &Overview, view: &FileView) -> AnyView {
         let tone = if *state == PeerState::Killed { "bad" } else { tone };
         (tone, format!("M{number} 10v-{height}h.85v{height}z"))
     };
-    let cells: Vec<_> = order.into_iter().filter_map(|at| members.get(at)).enumerate().map(cell).collect();
+    let cells: Vec<_> = members.iter().enumerate().map(cell).collect();
     let paths = ["news", "wait", "bad"].map(|tone| {
         let path: String = cells.iter().filter(|(its, _)| *its == tone).map(|(_, path)| path.as_str()).collect();
         view! { <path data-tone=tone d=path /> }.into_any()
@@ -197,8 +196,7 @@ mod tests {
         }
         emit(Event::ContentHeld { peer: a, file: file.clone(), version, took_ms: None, owner });
         let shown: Option<String> = emit(Event::PeerStopped { peer: d, state: PeerState::Killed });
-        // The peers are drawn at 0, 138, 275 and 53 degrees.
-        let [high, half, low, dead] = ["M0 10v-10h.85v10z", "M2 10v-5h.85v5z", "M3 10v-2h.85v2z", "M1 10v-2h.85v2z"];
+        let [high, half, low, dead] = ["M0 10v-10h.85v10z", "M1 10v-5h.85v5z", "M2 10v-2h.85v2z", "M3 10v-2h.85v2z"];
         let path = |tone: &str, path: &str| format!("<path data-tone=\"{tone}\" d=\"{path}\"></path>");
         let wanted = [path("news", &format!("{high}{half}")), path("wait", low), path("bad", dead)].concat();
         assert!(shown.as_ref().is_some_and(|shown| shown.contains(&wanted)), "{shown:?}");

@@ -10,6 +10,7 @@ use shared::wire::fleet::MachineState;
 use super::list;
 use super::table::{headers, labelled_cell};
 use crate::fleet::{RECONNECTING, condition_name, is_in_state, is_in_zone, is_reconnecting};
+use crate::releases::running;
 use crate::{format, route};
 
 /// Returns the seconds since an RFC 3339 time.
@@ -60,6 +61,7 @@ pub fn row(machine: &MachineOut, has_zones: bool, is_selected: bool, age_s: Age)
                 <a class="name" href=route::machine(&machine.id) aria-current=is_selected.to_string()>
                     {printable(&machine.name)}
                 </a>
+                {running(machine).map(|runs| view! { <small class="muted">{runs}</small> })}
                 {(!labels.is_empty()).then(|| view! { <small class="muted">{labels.to_string().replace(',', ", ")}</small> })}
             </th>
             {has_zones.then(|| labelled_cell("Zone", zone.as_ref().map(ToString::to_string)))}

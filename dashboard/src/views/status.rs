@@ -13,8 +13,10 @@ use crate::model::Model;
 use crate::route::Tab;
 use crate::{format, topology};
 
-/// Renders a peer's name, state, file count and neighbours, or `None` for an unknown peer.
-pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
+/// Renders a peer's name, state and file count, above what it `runs` or else its number of neighbours. Returns `None` for an
+/// unknown peer.
+#[doc(hidden)] // internal
+pub fn peer_summary(model: &Model, peer: &PeerId, runs: Option<String>) -> Option<AnyView> {
     let view = model.overview()?.peers.get(peer)?;
     let (glyph, tone) = match view.state {
         PeerState::Up => ("●", "ink"),
@@ -37,15 +39,14 @@ pub fn peer(model: &Model, peer: &PeerId) -> Option<AnyView> {
     let files = view.files.filter(|_| view.state.is_ours() || remote.is_some_and(|machine| !machine.legacy));
     let failed = view.machine.as_ref().map(|machine| machine.files_failed).filter(|count| *count > 0);
     let files = files.map(|files| format!(", {}", format::counted(files.into(), "file")));
-    let neighbours = model.neighbour_labels(view);
-    let linked = if neighbours.is_empty() { "no neighbours".to_owned() } else { neighbours.join(" ") };
+    let detail = runs.unwrap_or_else(|| format::counted(view.neighbours.len() as u64, "neighbour"));
     let summary = view! {
         <strong>{model.peer_label(peer)}</strong>
         " "
         <span data-tone=tone><span aria-hidden="true">{glyph}</span>" "{label}</span>
         {files}
         {failed.map(|count| view! { ", "<span data-tone="bad">{format!("{count} failed")}</span> })}
-        <small class="muted">{linked}</small>
+        <small class="muted">{detail}</small>
     };
     Some(summary.into_any())
 }

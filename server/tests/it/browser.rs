@@ -14,9 +14,11 @@ mod map;
 mod optimised;
 mod outage;
 mod peer_dashboard;
+mod phone;
 mod playback;
 mod production;
 mod publishing;
+mod readme;
 mod releases;
 mod search;
 
@@ -43,6 +45,12 @@ pub(crate) fn file(prefix: &str, bytes: &[u8]) -> (NamedTempFile, String) {
     file.write_all(bytes).unwrap();
     let name = file.path().file_name().unwrap().to_str().unwrap().to_owned();
     (file, name)
+}
+
+/// Stops the timer that removes finished uploads from the tray, for a test that returns to them after any time.
+async fn keep_finished_uploads(browser: &Browser) {
+    let script = "const set = setTimeout; setTimeout = (run, ms, ...rest) => ms === 8000 ? 0 : set(run, ms, ...rest)";
+    browser.eval(script).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -142,6 +150,7 @@ async fn replace_drop_cancel_retry_and_share() {
     let fleet = Fleet::open(5, &[]);
     // Unknown paths under `/ui/` lead to the dashboard.
     let browser = Browser::open(&format!("{}/ui/a/b", fleet.url)).await;
+    keep_finished_uploads(&browser).await;
     browser.wait_for_text("connection", "Connected").await;
     let (one, name) = file("one", b"one");
     browser.select_file("[data-testid='upload-input']", one.path()).await;
@@ -220,6 +229,7 @@ async fn replace_drop_cancel_retry_and_share() {
 async fn dashboard_reports_server_hang_crash_and_recovery() {
     let mut fleet = Fleet::open(5, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    keep_finished_uploads(&browser).await;
     browser.wait_for_text("connection", "Connected").await;
     browser.wait_for_text("age", "updated").await;
     let (song, name) = file("song", b"la la");

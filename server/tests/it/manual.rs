@@ -14,6 +14,7 @@ use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::{Process, applied, forwarded};
 use grapevine_testbed::rabbit::Rabbit;
 use grapevine_testbed::wait::eventually;
@@ -75,6 +76,7 @@ struct Machine(TempDir);
 
 impl Machine {
     fn new() -> Self {
+        require(&["curl", "openssl"]);
         let machine = Self(tempfile::tempdir().unwrap());
         fs::create_dir_all(machine.path("target/debug")).unwrap();
         std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_grapevine"), machine.path("target/debug/grapevine")).unwrap();
@@ -123,37 +125,76 @@ impl Machine {
     }
 }
 
+/// A reader of the README, in a terminal. Each method runs one of its blocks and checks what it promises.
+pub(crate) struct Readme {
+    /// The README with the actual ports.
+    pub(crate) text: String,
+    server: Process,
+    machine: Machine,
+    first_peer: SocketAddr,
+    pushes: String,
+    upload: String,
+    peers: String,
+    lab: String,
+}
+
+impl Readme {
+    /// Starts the server that `make run` would.
+    pub(crate) fn make_run() -> Self {
+        let machine = Machine::new();
+        let [api, first, second, third, local, ..] = free_ports::<10>();
+        let ports = [(8000, api), (9001, local), (9201, first), (9202, second), (9203, third)];
+        let [make, pushes, upload, peers, lab] = examples("README.md", &ports);
+        let recipe = machine.run(&make);
+        let flags = recipe.lines().find_map(|line| line.strip_prefix("\"target/debug/grapevine\" serve ")).unwrap();
+        machine.run(&format!(r#"cp -r "$ROOT/demo" . && GRAPEVINE_URL=http://127.0.0.1:{api}"#));
+        let server = machine.start(&format!("grapevine serve {flags} --port {api} --peer-port {local}"), READY);
+        let text = replace_ports(&machine.read("README.md"), &ports);
+        Self { text, server, machine, first_peer: loopback(first), pushes, upload, peers, lab }
+    }
+
+    pub(crate) fn push(&self) {
+        let Self { text: readme, machine, pushes, .. } = self;
+        let (command, transcript) =
+            readme.split("```").nth(1).unwrap().split_once("$ ").unwrap().1.split_once('\n').unwrap();
+        assert!(pushes.contains(command));
+        let printed = machine.run(&format!("{{\n{pushes}}} 2>&1"));
+        let without_numbers = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        for line in transcript.lines().filter(|line| *line != "…") {
+            assert!(without_numbers(&printed).contains(&without_numbers(line)), "{line} is not in {printed}");
+        }
+        for text in
+            ["all 5 machines are on v1", "exit status 1", "site v2: 5 of 5 machines done", "<h1>My release</h1>"]
+        {
+            assert!(printed.contains(text), "{printed}");
+        }
+    }
+
+    pub(crate) fn upload(&self) {
+        let file: FileOut = serde_json::from_str(self.machine.run(&self.upload).lines().last().unwrap()).unwrap();
+        self.server.wait_for_log(applied(&file.id));
+    }
+
+    pub(crate) async fn start_peers(&self) -> Vec<Process> {
+        let peers = self.peers.lines().filter(|line| !line.trim().is_empty());
+        let peers: Vec<Process> = peers.map(|command| self.machine.start(command, LISTENING)).collect();
+        peers[2].wait_for_logs(&[Line::Learned(self.first_peer).to_string(), applied("track_a"), HOLDS.to_owned()]);
+        self.machine.wait_for_file("machine-files/alice/README.md", &self.machine.read("README.md")).await;
+        peers
+    }
+
+    pub(crate) fn run_lab(&self) {
+        self.machine.run(&self.lab);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
-    let machine = Machine::new();
-    let [api, first, second, third, local, ..] = free_ports::<10>();
-    let ports = [(8000, api), (9001, local), (9201, first), (9202, second), (9203, third)];
-    let [make, pushes, upload, peers, lab] = examples("README.md", &ports);
-    let recipe = machine.run(&make);
-    let flags = recipe.lines().find_map(|line| line.strip_prefix("\"target/debug/grapevine\" serve ")).unwrap();
-    machine.run(&format!(r#"cp -r "$ROOT/demo" . && GRAPEVINE_URL=http://127.0.0.1:{api}"#));
-    let server = machine.start(&format!("grapevine serve {flags} --port {api} --peer-port {local}"), READY);
-
-    let readme = machine.read("README.md");
-    let (command, transcript) =
-        readme.split("```").nth(1).unwrap().split_once("$ ").unwrap().1.split_once('\n').unwrap();
-    assert!(pushes.contains(command));
-    let printed = machine.run(&format!("{{\n{pushes}}} 2>&1"));
-    let without_numbers = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-    for line in transcript.lines().filter(|line| *line != "…") {
-        assert!(without_numbers(&printed).contains(&without_numbers(line)), "{line} is not in {printed}");
-    }
-    for text in ["all 5 machines are on v1", "exit status 1", "site v2: 5 of 5 machines done", "<h1>My release</h1>"] {
-        assert!(printed.contains(text), "{printed}");
-    }
-
-    let file: FileOut = serde_json::from_str(machine.run(&upload).lines().last().unwrap()).unwrap();
-    server.wait_for_log(applied(&file.id));
-    let peers = peers.lines().filter(|line| !line.trim().is_empty());
-    let peers: Vec<Process> = peers.map(|command| machine.start(command, LISTENING)).collect();
-    peers[2].wait_for_logs(&[Line::Learned(loopback(first)).to_string(), applied("track_a"), HOLDS.to_owned()]);
-    machine.wait_for_file("machine-files/alice/README.md", &readme).await;
-    machine.run(&lab);
+    let readme = Readme::make_run();
+    readme.push();
+    readme.upload();
+    let _peers = readme.start_peers().await;
+    readme.run_lab();
 }
 
 #[tokio::test]
@@ -217,6 +258,7 @@ fn install_commands_are_valid() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publishing_and_deployment_examples_run() {
+    require(&["python3"]);
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
     let [commands, model] = examples("docs/PUBLISHING.md", &[]);

@@ -8,7 +8,7 @@ use crate::components::reactive::{Text, click, flag, text};
 use crate::session::Session;
 use crate::user;
 
-/// The first 13 slots of the topology graph, as zero-length strokes. `icon.svg` has the same shape.
+/// A sunflower spiral of 13 dots, as zero-length strokes. `icon.svg` has the same shape.
 const LOGO_DOTS: &str = "M0.0 -4.0h0M3.2 3.5h0M-5.4 -0.5h0M4.7 -3.6h0M-3.7 -5.9h0M7.2 1.9h0\
     M-7.0 3.6h0M2.8 -7.8h0M3.3 8.0h0M-8.2 -3.8h0M8.9 -2.8h0M-4.9 8.4h0";
 const LOGO_ACCENT: &str = "M-1.1 6.4h0";

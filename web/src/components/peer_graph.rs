@@ -54,6 +54,18 @@ struct Renderer {
 
 pub type SelectedPeers = RwSignal<BTreeSet<PeerId>>;
 
+/// Context: the peer whose neighbours the graph highlights, because its mark or row has the pointer or the focus.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Hovered(RwSignal<Option<PeerId>>);
+
+impl Hovered {
+    pub(crate) fn set(self, peer: Option<PeerId>) {
+        if self.0.get_untracked() != peer {
+            self.0.set(peer);
+        }
+    }
+}
+
 type RendererSlot = StoredValue<Option<Renderer>, LocalStorage>;
 
 /// The topology graph. Its `data-peers` and `data-links` attributes count the peers and links drawn.
@@ -68,7 +80,7 @@ pub fn PeerGraph(
     /// Whether the selection is of peers, a link or a server component.
     pointed: RwSignal<SelectionKind>,
 ) -> impl IntoView {
-    marked_graph(model, ripple, stale, chosen, pointed, RwSignal::default())
+    marked_graph(model, ripple, stale, chosen, pointed, RwSignal::default(), Hovered::default())
 }
 
 /// Like [`PeerGraph`], with marks that replace those of the running peers.
@@ -79,6 +91,7 @@ pub(crate) fn marked_graph(
     chosen: SelectedPeers,
     pointed: RwSignal<SelectionKind>,
     overlay: RwSignal<Overlay>,
+    hovered: Hovered,
 ) -> impl IntoView {
     let (canvas, top_canvas) = (NodeRef::<Canvas>::new(), NodeRef::<Canvas>::new());
     let slot: RendererSlot = StoredValue::new_local(None);
@@ -111,8 +124,10 @@ pub(crate) fn marked_graph(
     });
     effect(move || {
         stale.get();
-        let selection = (chosen.get(), pointed.get());
-        slot.try_update_value(|slot| slot.as_mut().map(|renderer| (renderer.chosen, renderer.pointed) = selection));
+        let chosen = chosen.get();
+        let pointed = pointed.get();
+        let hovered = hovered.0.get();
+        slot.try_update_value(|slot| slot.as_mut().map(|renderer| renderer.select(chosen, pointed, hovered)));
         repaint(slot, drawn);
     });
     let on_click = click(move |event| handle_click(slot, chosen, pointed, &event));
@@ -121,8 +136,7 @@ pub(crate) fn marked_graph(
             repaint(slot, drawn);
             return;
         }
-        let peer = peer_at(slot, &event);
-        slot.with_value(|slot| slot.as_ref().map(|renderer| renderer.set_tooltip(peer)));
+        hovered.set(peer_at(slot, &event));
     });
     on_cleanup(move || {
         slot.try_update_value(|slot| slot.take().and_then(|renderer| renderer.requested).map(|frame| frame.cancel()));
@@ -139,6 +153,7 @@ pub(crate) fn marked_graph(
             tabindex="0"
             on:click=on_click
             on:mousemove=hover
+            on:pointerleave=move |_| hovered.set(None)
             on:keydown=move |event| handle_key(slot, model, chosen, pointed, &event)
         ></canvas>
         <canvas class="topology messages" aria-hidden="true" node_ref=top_canvas></canvas>
@@ -155,7 +170,7 @@ fn legend(graph: Memo<Graph>, overlay: RwSignal<Overlay>) -> impl IntoView {
         (overlay.legend.iter().copied().chain(statuses).collect::<Vec<_>>(), has_remote)
     });
     let items = dynamic(move || shown.with(|(symbols, is_remote)| views::legend::symbols(symbols, *is_remote)));
-    view! { <ul class="legend" aria-label="Legend" data-testid="legend">{items}</ul> }
+    view! { <ul class="legend" aria-label="Legend" data-testid="legend">{items}<li class="link">"gossip link"</li></ul> }
 }
 
 fn track_graph(model: RwSignal<Model>, ripple: Signal<Option<Ripple>>) -> Memo<Graph> {
@@ -177,10 +192,22 @@ fn track_graph(model: RwSignal<Model>, ripple: Signal<Option<Ripple>>) -> Memo<G
 }
 
 impl Renderer {
-    /// Shows the full name of the hovered peer in a native tooltip.
-    fn set_tooltip(&self, peer: Option<PeerId>) {
-        let node = peer.and_then(|peer| self.scene.nodes.get(&peer));
-        let title = node.map(|node| labels::caption(&self.scene, node, &node.label));
+    /// Also names the hovered peer and its neighbours in a native tooltip.
+    fn select(&mut self, chosen: BTreeSet<PeerId>, pointed: SelectionKind, hovered: Option<PeerId>) {
+        self.chosen = chosen;
+        self.pointed = pointed;
+        self.scene.hovered = hovered;
+
+        let scene = &self.scene;
+        let title = hovered.and_then(|peer| {
+            let node = scene.nodes.get(&peer)?;
+            let mut title = labels::caption(scene, node, &node.label);
+            for (index, other) in scene.neighbours(peer).iter().filter_map(|it| scene.nodes.get(it)).enumerate() {
+                title += if index == 0 { "\nLinked to " } else { ", " };
+                title += &other.label;
+            }
+            Some(title)
+        });
         self.background.canvas.set_title(&title.unwrap_or_default());
     }
 
@@ -233,6 +260,7 @@ impl Renderer {
         let shown = &self.background.canvas;
         let size = Size { width: shown.client_width().into(), height: shown.client_height().into() };
         self.size = size;
+        self.scene.font_size = Palette::of(shown).map_or(0.0, |palette| palette.size);
         for Layer { canvas, context } in [&self.background, &self.messages] {
             canvas.set_width(round_pixels(size.width * ratio));
             canvas.set_height(round_pixels(size.height * ratio));

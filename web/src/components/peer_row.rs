@@ -30,7 +30,7 @@ pub fn PeerTableRow(
     state_name: Text,
     /// The accessible label of the row's checkbox.
     choose_it: Text,
-    /// The peer's name, state and neighbours.
+    /// The peer's name and state, and what it runs.
     facts: Content,
     chosen: SelectedPeers,
     actions: PeerActions,

@@ -2,37 +2,34 @@
 
 use dashboard::format;
 use dashboard::model::Model;
+use dashboard::route::Tab;
 use grapevine_control::demo::{NAME, OWNER, archive};
-use grapevine_control::wire::release_status::page_of;
 use leptos::prelude::*;
 
-use crate::components::reactive::{click, memo, part, rows};
+use crate::components::reactive::{click, memo, rows};
 use crate::recent_frames::now_ms;
 use crate::session::{self, Session};
 use crate::{rest, tasks, user};
 
-/// Renders nothing on other servers.
 pub(crate) fn controls(session: Session) -> AnyView {
     let names = |model: &Model| {
         let machines =
             model.peers_by_address().iter().filter_map(|id| model.overview()?.peers.get(id)?.machine.as_ref());
         machines.filter(|machine| machine.local).map(|machine| machine.name.clone()).collect::<Vec<_>>()
     };
-    let machines = memo(move || if user::has_demo() { session.model.with(names) } else { Vec::new() });
+    let machines = memo(move || session.model.with(names));
     let link = |name: String| {
         let href = format!("../demo/{}", js_sys::encode_uri_component(&name));
         view! { " "<a href=href target="_blank" rel="noopener">{name}</a> }
     };
-    let bar = move || {
-        view! {
-            <div class="demo" role="group" aria-label="Demonstration" data-testid="demo">
-                <button type="button" on:click=click(move |_| push(session, false))>"Push a good release"</button>
-                <button type="button" on:click=click(move |_| push(session, true))>"Push a broken release"</button>
-                <p class="muted">"Open the site on"{rows(move || machines.get(), String::clone, link)}</p>
-            </div>
-        }
-    };
-    part(move || user::has_demo().then(bar)).into_any()
+    view! {
+        <div class="demo" role="group" aria-label="Demonstration" data-testid="demo">
+            <button type="button" on:click=click(move |_| push(session, false))>"Push a good release"</button>
+            <button type="button" on:click=click(move |_| push(session, true))>"Push a broken release"</button>
+            <p class="muted">"Open the site on"{rows(move || machines.get(), String::clone, link)}</p>
+        </div>
+    }
+    .into_any()
 }
 
 fn push(session: Session, is_broken: bool) {
@@ -40,8 +37,8 @@ fn push(session: Session, is_broken: bool) {
     let quality = if is_broken { "broken" } else { "good" };
     let clock = format::clock(now_ms(), session::utc_offset_min());
     let content = archive(&format!("the {quality} release of {}", format::whole_seconds(&clock)), is_broken);
-    if untrack(|| session.tab()).is_none() {
-        drop(location().set_hash(&page_of(&format!("{OWNER}/{NAME}"))));
+    if untrack(|| session.view()).has_rings {
+        drop(location().set_hash(Tab::Live.address()));
     }
     tasks::spawn(async move {
         let published = rest::releases::publish(&owner, NAME, &format!("A {quality} release"), &content).await;

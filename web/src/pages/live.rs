@@ -13,7 +13,7 @@ use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
 
 use crate::components::lazy::{Later, Loader};
-use crate::components::peer_graph::marked_graph;
+use crate::components::peer_graph::{Hovered, marked_graph};
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::upload::Traced;
 use crate::findings::Findings;
@@ -43,11 +43,13 @@ pub fn Live(
     let rollout = track_rollout(session);
     let findings = use_context::<Findings>();
     let overlay = findings.map_or_else(RwSignal::default, |findings| findings.overlay);
+    let hovered = Hovered::default();
+    provide_context(hovered);
     let has_trace = move || {
-        overlay.read().legend.is_empty()
-            && session
-                .traced_file()
-                .is_some_and(|file| session.model.with(|model| views::trace::is_available(model, &file)))
+        let Some(file) = session.traced_file() else { return false };
+        // The panel above the map describes a deployed name.
+        let is_on_map = !overlay.read().legend.is_empty() && findings.is_some_and(|it| it.is_deployed(&file));
+        !is_on_map && session.model.with(|model| views::trace::is_available(model, &file))
     };
     provide_context(Traced(memo(move || {
         let file = session.traced_file()?;
@@ -73,7 +75,7 @@ pub fn Live(
         <div class="stage">
             {findings.zip(use_context()).map(|(findings, panel)| release_panel(session, findings, panel))}
             <div class="picture">
-                {marked_graph(session.model, ripple.into(), session.stale.into(), session.chosen, session.pointed, overlay)}
+                {marked_graph(session.model, ripple.into(), session.stale.into(), session.chosen, session.pointed, overlay, hovered)}
                 <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts">{pipeline}</ol>
                 <Modes session=session ripple=ripple prefers_map=prefers_map />
             </div>
@@ -106,10 +108,13 @@ fn demo_controls(session: Session, DemoControls(loader): DemoControls) -> AnyVie
 }
 
 fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): ReleasePanel) -> AnyView {
-    let is_shown = memo(move || {
-        session.tab() == Some(Tab::Live) && findings.releases.map(|releases| !releases.is_empty()) == Some(true)
-    });
-    view! { <div hidden=flag(move || !is_shown.get())><Later session=session is_shown=flag(move || is_shown.get()) fetch=loader /></div> }
+    let has_releases = move || findings.releases.or_default(|releases| !releases.is_empty());
+    // The panel also fetches the zones, which matter only with machines in other processes.
+    let has_remote =
+        |model: &Model| model.overview().is_some_and(|it| it.machines().any(|(_, machine)| !machine.local));
+    let is_needed =
+        memo(move || session.tab() == Some(Tab::Live) && (has_releases() || session.model.with(has_remote)));
+    view! { <div hidden=flag(move || !has_releases())><Later session=session is_shown=flag(move || is_needed.get()) fetch=loader /></div> }
         .into_any()
 }
 

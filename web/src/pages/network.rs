@@ -10,10 +10,12 @@ use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 use shared::wire::rest::PeerAction;
 use wasm_bindgen::JsCast;
-use web_sys::Element;
+use web_sys::{Element, Event};
 
+use crate::components::peer_graph::Hovered;
 use crate::components::peer_row::{PeerActions, PeerTableRow};
 use crate::components::reactive::{Content, click, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::findings::Findings;
 use crate::pages::live_commands;
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
@@ -31,14 +33,7 @@ pub fn Peers(session: Session) -> impl IntoView {
         changes.get();
         session.model.with_untracked(|model| session.chosen.with(|chosen| model.foremost(limit.get(), chosen)))
     });
-    // Deselect peers that have been removed.
-    effect(move || {
-        changes.get();
-        let exists = |peer: &PeerId| session.model.with_untracked(|model| model.peers_by_address().contains(peer));
-        if !session.chosen.with_untracked(|chosen| chosen.iter().all(exists)) {
-            session.chosen.update(|chosen| chosen.retain(exists));
-        }
-    });
+    deselect_removed(session, changes);
     let (frames, actions) = (frames_while_visible(session, Tab::Live), actions(session, requests));
     let start = move |_| {
         if !session.may_act() {
@@ -55,6 +50,7 @@ pub fn Peers(session: Session) -> impl IntoView {
     let is_empty = memo(move || session.model.with(Model::is_without_peers));
     let empty = part(move || is_empty.get().then(|| view! { <p class="muted">"No peers yet."</p> }));
     let more = memo(move || session.model.with(|model| model.peers_by_address().len() > limit.get()));
+    let hovered = use_context::<Hovered>().unwrap_or_default();
     view! {
         <section
             aria-labelledby="network-title"
@@ -84,7 +80,12 @@ pub fn Peers(session: Session) -> impl IntoView {
                         <th scope="col"><span class="hidden">"Actions"</span></th>
                     </tr>
                 </thead>
-                <tbody>
+                <tbody
+                    on:mousemove=click(move |event| hovered.set(peer_of_row(&event)))
+                    on:pointerleave=move |_| hovered.set(None)
+                    on:focusin=move |event| hovered.set(peer_of_row(&event))
+                    on:focusout=move |_| hovered.set(None)
+                >
                     {rows(move || peers.get(), PeerId::to_string, move |peer| row(session, peer, frames, actions))}
                 </tbody>
             </table>
@@ -94,6 +95,20 @@ pub fn Peers(session: Session) -> impl IntoView {
             }))}
         </section>
     }
+}
+
+fn deselect_removed(session: Session, changes: Memo<u64>) {
+    effect(move || {
+        changes.get();
+        let exists = |peer: &PeerId| session.model.with_untracked(|model| model.peers_by_address().contains(peer));
+        if !session.chosen.with_untracked(|chosen| chosen.iter().all(exists)) {
+            session.chosen.update(|chosen| chosen.retain(exists));
+        }
+    });
+}
+
+fn peer_of_row(event: &Event) -> Option<PeerId> {
+    event.target()?.unchecked_into::<Element>().closest("tr").ok()??.id().parse().ok()
 }
 
 fn link_help(session: Session) -> Option<AnyView> {
@@ -113,9 +128,11 @@ fn pin_layout(event: &PointerEvent, pinned: bool) {
 }
 
 fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) -> impl IntoView {
+    let findings = use_context::<Findings>();
     let summary = part(move || {
         frames.get();
-        session.model.with_untracked(|model| views::status::peer(model, &peer))
+        let runs = findings.and_then(|findings| findings.running.read().get(&peer).cloned());
+        session.model.with_untracked(|model| views::status::peer_summary(model, &peer, runs))
     });
     // Memoised so that other changes to the peer do not recreate a focused button. A row briefly outlives its peer.
     let state = memo(move || {

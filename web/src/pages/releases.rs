@@ -22,7 +22,6 @@ use crate::components::reactive::{click, flag, keyed, memo, part, rows, text};
 use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::Curl;
 use crate::findings::Findings;
-use crate::pages::demo;
 use crate::pages::uploads::{Draft, Uploads};
 use crate::recent_frames::{age_s, now_ms};
 use crate::refetch::Fetched;
@@ -53,7 +52,6 @@ pub(crate) fn view(session: Session) -> AnyView {
     }
     };
     view! {
-        <div hidden=flag(move || shows_problems.get())>{demo::controls(session)}</div>
         {uploads.tray(None, "content")}
         <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all)}</div>
         {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, &file))}

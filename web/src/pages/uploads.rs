@@ -164,6 +164,7 @@ impl Uploads {
                 uploads.start_next();
             }
         });
+        uploads.dismiss_when_finished();
         // Ask for confirmation before leaving the page with unfinished uploads.
         let unload_listener = window_event_listener_untyped("beforeunload", move |event| {
             let is_wanted =

@@ -17,7 +17,7 @@ async fn one_click_aborts_a_broken_release_and_the_other_machines_lose_no_reques
         sites.push((site(&fleet, &name).await, name));
     }
     let browser = Browser::open(&format!("{}/", fleet.url)).await;
-    browser.wait_for_text("release-row", "demo/site").await;
+    browser.wait_for_text("map-release", "demo/site").await;
     browser.wait_for_count(".place:not([hidden]) [data-testid='demo'] a[href^='../demo/web-']", 5).await;
     check_appearance(&browser, "demo").await;
 
@@ -38,15 +38,20 @@ async fn one_click_aborts_a_broken_release_and_the_other_machines_lose_no_reques
         }
     };
     tokio::join!(browser.click_button("Push a broken release"), visitors);
-    browser.wait_for_text("release-status", "Aborted").await;
-    browser.wait_for_text("release-policy", "stages 1, 50%, 100%").await;
+    browser.wait_for_text("map-release", "Aborted").await;
+    browser.wait_for_text("map-release", "The other four never ran it.").await;
     let reason = fleet.get::<ReleaseOut>(&path).await.stages.unwrap().reason.unwrap();
     assert!(disturbed.iter().all(|name| reason.starts_with(name)), "{disturbed:?}: {reason}");
     assert_eq!(disturbed.len(), 1);
     check_appearance(&browser, "demo-aborted").await;
 
+    browser.click("[data-testid='map-release'] a.name").await;
+    browser.wait_for_text("release-policy", "stages 1, 50%, 100%").await;
+
     browser.open_view("live").await;
+    browser.click("[data-testid='ripple']").await;
     browser.click_button("Push a good release").await;
+    browser.wait_until("return location.hash === '#live'").await;
     fleet.wait_for(&path, |release: &ReleaseOut| release.version == 2).await;
     for (url, _) in &sites {
         assert!(fetch(url).await.unwrap().contains("the good release of"));

@@ -84,6 +84,7 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
 
     fleet.wait_for_machine("web-01", MachineState::Online).await;
     let browser = open(&fleet, "live").await;
+    super::keep_finished_uploads(&browser).await;
     drop_paths(&browser, &[&site]).await;
     browser.wait_for_text("publish", "Goes live on 1 machine (web-01), all at once").await;
     browser.click_button("Publish now").await;

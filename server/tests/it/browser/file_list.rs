@@ -84,6 +84,7 @@ async fn hundred_uploads_stay_current_and_fold_away() {
     let mut peers = fleet.peers(1).await;
     peers[0].kill();
     let browser = open_files(&fleet).await;
+    super::keep_finished_uploads(&browser).await;
     drop_files(&browser, &(0..100).map(|number| format!("{number}.txt")).collect::<Vec<_>>()).await;
     for stored in (10..=100).step_by(10) {
         fleet.wait_for("/files", |files: &Vec<FileOut>| files.len() >= stored).await;

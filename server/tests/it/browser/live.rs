@@ -46,3 +46,24 @@ async fn selected_machine_has_no_fault_controls_and_keeps_the_map() {
     browser.wait_for_text("file-way", "1 of 1 machine done").await;
     assert_eq!(browser.eval("return location.hash").await.unwrap(), "");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_upload_leaves_the_tray_and_an_incomplete_one_stays() {
+    let fleet = Fleet::open(0, &[]);
+    let mut peers = fleet.peers(1).await;
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    browser.wait_for_text("connection", "Connected").await;
+    let (first, _) = super::file("first", b"one");
+    browser.select_file("[data-testid='upload-input']", first.path()).await;
+    browser.wait_for_text("upload-totals", "1 complete").await;
+
+    peers[0].kill();
+    let (second, name) = super::file("second", b"two");
+    browser.select_file("[data-testid='upload-input']", second.path()).await;
+    browser.wait_for_text("upload-totals", "1 not on all machines").await;
+    browser.wait_for_count("[data-testid='upload-item']", 1).await;
+    browser.wait_for_text("upload-item", &name).await;
+
+    peers[0].restart();
+    browser.wait_for_count("[data-testid='upload-item']", 0).await;
+}

@@ -11,6 +11,10 @@ use crate::support::browser::Browser;
 
 /// Waits until the map has pixels in exactly these of the colours `sure`, `news` and `dead`.
 async fn wait_for_colours(browser: &Browser, expected: &[&str]) {
+    wait_for_colours_among(browser, &["sure", "news", "dead"], expected).await;
+}
+
+async fn wait_for_colours_among(browser: &Browser, all: &[&str], expected: &[&str]) {
     let script = format!(
         "const canvas = document.querySelector('.live:not([hidden]) canvas');
          const pixels = canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data;
@@ -18,8 +22,8 @@ async fn wait_for_colours(browser: &Browser, expected: &[&str]) {
              const colour = parseInt(getComputedStyle(canvas).getPropertyValue('--' + name).slice(1), 16);
              return pixels.some((red, at) => at % 4 == 0 && (red << 16 | pixels[at + 1] << 8 | pixels[at + 2]) == colour);
          }};
-         return JSON.stringify(['sure', 'news', 'dead'].filter(has)) == JSON.stringify({})",
-        json!(expected)
+         return JSON.stringify({}.filter(has)) == JSON.stringify({})",
+        json!(all), json!(expected)
     );
     browser.wait_until(&script).await;
 }
@@ -74,5 +78,32 @@ async fn bad_release_drains_soaks_and_fails_on_the_canary_while_the_others_stay(
     browser.wait_for_text("release-history", "v2 candidate").await;
     let errors = "return document.querySelector('.release').innerText.split('health:').length - 1";
     assert_eq!(browser.eval(errors).await.unwrap(), 1);
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn zones_are_shaded_and_hover_or_focus_highlights_the_neighbours() {
+    let fleet = Fleet::open(0, &[]);
+    let _machines = [fleet.peer("web-1", &["--zone", "eu"]), fleet.peer("web-2", &["--zone", "us"])];
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    wait_for_colours_among(&browser, &["zone-1", "zone-2", "zone-3"], &["zone-1", "zone-2"]).await;
+    browser.wait_for_attribute("canvas", "data-links", "3").await;
+
+    let hover = "const box = canvas.getBoundingClientRect();
+        for (let x = 0; x < box.width; x += 10) for (let y = 0; y < box.height; y += 10) {
+            canvas.dispatchEvent(new MouseEvent('mousemove', { clientX: box.x + x, clientY: box.y + y, bubbles: true }));
+            await null;
+            if (canvas.title.startsWith('web-1')) return;
+        }";
+    let leave = "canvas.dispatchEvent(new PointerEvent('pointerleave'))";
+    let focus = "document.querySelector(`[aria-label='Select web-1']`).focus()";
+    browser.eval("window.canvas = document.querySelector('canvas'); window.plain = canvas.toDataURL()").await.unwrap();
+    for (begin, end) in [(hover, leave), (focus, "document.activeElement.blur()")] {
+        browser.eval(begin).await.unwrap();
+        browser.wait_until(r"return /^web-1\nLinked to (server, web-2|web-2, server)$/.test(canvas.title)").await;
+        browser.wait_until("return canvas.toDataURL() !== plain").await;
+        browser.eval(end).await.unwrap();
+        browser.wait_until("return canvas.toDataURL() === plain").await;
+    }
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }

@@ -109,6 +109,7 @@ async fn staged_rollout_is_published_paused_aborted_and_resumed() {
     let _machines = machines(&fleet, &workspace, 3).await;
     push(&workspace, 0, "keepalive 30", "Raise the upload limit");
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    super::keep_finished_uploads(&browser).await;
     browser.click("[data-testid='release-row'] a").await;
     let set_policy = async |stages: &str, soak: &str| {
         browser.click_button("Policy").await;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::f64::consts::TAU;
 
 use dashboard::layout::axis::Axis;
-use dashboard::layout::labels::{self, Bounds, Label, SELECTION_GAP};
+use dashboard::layout::labels::{self, Annotations, Bounds, Label, SELECTION_GAP};
 use dashboard::layout::scene::{COMPONENT_RADIUS, ComponentNode, Node, Scene, SelectionKind};
 use dashboard::layout::status::Status;
 use dashboard::layout::{Point, Polar, Size};
@@ -14,19 +14,22 @@ use web_sys::CanvasRenderingContext2d;
 
 use crate::components::peer_graph::palette::Palette;
 
-/// Above this count, links are drawn faintly so that they do not merge into a grey disc. Selected links still stand
-/// out.
-const MANY_LINKS: usize = 600;
+/// Above this count, links fade as their number grows, so that together they never outweigh the peers.
+const FEW_LINKS: f64 = 16.0;
 /// Above this count, even faint links merge, so the map draws only those of the selection.
 const MAX_LINKS: usize = 1500;
-/// Opacity of the links in a ripple, and of the same links in a large one.
-const RIPPLE_OPACITY: f64 = 0.55;
-const CROWDED_OPACITY: f64 = 0.08;
+/// Opacity of a few links.
+const MAX_OPACITY: f64 = 0.7;
+/// Factor by which the other links fade while some are highlighted.
+const BACKGROUND_FADE: f64 = 0.4;
+const CORNER_RADIUS: f64 = 6.0;
+const ARROW_LENGTH: f64 = 7.0;
+/// Distance between an arrow's tip and the mark at which it points.
+const ARROW_GAP: f64 = 2.0;
 
 /// Polygons and lines of the marks, in mark radii from the centre.
 type Path = [(f64, f64)];
 const DIAMOND: &Path = &[(0.0, -1.1), (1.1, 0.0), (0.0, 1.1), (-1.1, 0.0)];
-const SQUARE: &Path = &[(-0.7, -0.7), (0.7, -0.7), (0.7, 0.7), (-0.7, 0.7)];
 const TRIANGLE: &Path = &[(0.0, -1.0), (1.0, 0.85), (-1.0, 0.85)];
 const CROSS: &[&Path] = &[&[(-0.65, -0.65), (0.65, 0.65)], &[(-0.65, 0.65), (0.65, -0.65)]];
 const BARS: &[&Path] = &[&[(-0.4, -0.7), (-0.4, 0.7)], &[(0.4, -0.7), (0.4, 0.7)]];
@@ -34,6 +37,16 @@ const DASH: &[&Path] = &[&[(-0.45, 0.0), (0.45, 0.0)]];
 const EXCLAMATION: &[&Path] = &[&[(0.0, -0.3), (0.0, 0.2)], &[(0.0, 0.5), (0.0, 0.52)]];
 const QUESTION: &[&Path] =
     &[&[(-0.22, -0.3), (0.0, -0.46), (0.22, -0.28), (0.0, 0.0), (0.0, 0.14)], &[(0.0, 0.44), (0.0, 0.46)]];
+/// The icons of the API, outbox, broker and bridge: angle brackets, an envelope, a queue and a bridge.
+const COMPONENT_ICONS: [&[&Path]; 4] = [
+    &[&[(-0.2, -0.35), (-0.55, 0.0), (-0.2, 0.35)], &[(0.2, -0.35), (0.55, 0.0), (0.2, 0.35)]],
+    &[&[(-0.55, -0.35), (0.55, -0.35), (0.55, 0.4), (-0.55, 0.4), (-0.55, -0.35), (0.0, 0.1), (0.55, -0.35)]],
+    &[&[(-0.35, -0.4), (-0.35, 0.4)], &[(0.0, -0.4), (0.0, 0.4)], &[(0.35, -0.4), (0.35, 0.4)]],
+    &[
+        &[(-0.55, -0.35), (0.55, -0.35)],
+        &[(-0.5, 0.4), (-0.4, 0.1), (-0.15, -0.08), (0.15, -0.08), (0.4, 0.1), (0.5, 0.4)],
+    ],
+];
 
 #[derive(Debug, Clone, Copy)]
 pub struct FrameParams<'a> {
@@ -59,26 +72,27 @@ pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Pal
     painter.messages(frame, true);
 }
 
-/// Draws the background layer: rings, links, server components and peers.
+/// Draws the background layer: zones, rings, links, the pipeline, peers and labels.
 pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, frame: FrameParams<'_>) {
     let painter = Painter { context, scene, palette };
     context.clear_rect(0.0, 0.0, frame.size.width, frame.size.height);
     context.set_line_join("round");
     context.set_line_cap("round");
     context.set_text_baseline("middle");
-    context.set_font(&format!("500 {}px {}", palette.size, palette.font));
-    match scene.axis {
-        Some(axis) => painter.rings(axis),
-        None => painter.free_slots(),
+    let text = labels::annotate(scene, frame.chosen, palette.size, palette.sparse_labels);
+
+    painter.zones();
+    if let Some(axis) = scene.axis {
+        painter.rings(axis);
     }
-    painter.links();
-    painter.sectors();
-    painter.components();
-    painter.chosen(frame.chosen, frame.pointed);
+    painter.links(scene.hovered.is_some() || !frame.chosen.is_empty());
+    painter.dash(3);
+    painter.stroke(&palette.edge, 1.0, || text.leaders.iter().for_each(|leader| painter.line(*leader)));
+    painter.dash(0);
+    painter.highlight(frame.chosen, frame.pointed);
+    painter.pipeline();
     painter.nodes();
-    for label in labels::place(scene, frame.chosen, palette.size, palette.sparse_labels) {
-        painter.write(&label);
-    }
+    painter.text(&text);
     painter.lasso(frame.lasso);
 }
 
@@ -98,108 +112,172 @@ impl Painter<'_> {
         }
     }
 
-    /// Draws the borders between zones.
-    fn sectors(&self) {
-        let middle = self.scene.middle();
-        self.stroke(&self.palette.edge, 1.0, || {
-            for [end, _] in self.scene.overlay.sectors.iter().map(|sector| self.scene.outline(sector)) {
-                let end = end.from(middle);
-                self.context.move_to(middle.x, middle.y);
-                self.context.line_to(end.x, end.y);
-            }
-        });
+    /// Shades the arc of each zone. A wide outline gives it a margin and round corners. In a ripple, the peers have left
+    /// it for the rings, so it is only a rim.
+    fn zones(&self) {
+        let is_ripple = self.scene.axis.is_some();
+        let width = if is_ripple { 8.0 } else { 2.0 * self.scene.usual_radius() + 9.0 };
+        let Point { x, y } = self.scene.middle();
+        // The canvas measures angles from the right. The margin keeps the arc of a single machine from being empty.
+        let angle = |at: Polar, margin: f64| (at.turn - 0.25) * TAU + margin;
+        for ([start, end], shade) in self.scene.zone_arcs().zip(self.palette.zones.iter().cycle()) {
+            let from = angle(start, -0.01);
+            let to = angle(end, 0.01);
+            let inner = if is_ripple { start.reach } else { end.reach };
+            self.stroke(shade, width, || {
+                // Only a negative radius fails.
+                drop(self.context.arc(x, y, start.reach, from, to));
+                drop(self.context.arc_with_anticlockwise(x, y, inner, to, from, true));
+                self.context.close_path();
+            });
+            self.context.set_fill_style_str(shade);
+            self.context.fill();
+        }
     }
 
     fn lasso(&self, line: &[Point]) {
         self.stroke(&self.palette.ink, 1.0, || line.iter().for_each(|at| self.context.line_to(at.x, at.y)));
     }
 
-    /// Draws a dot at each unoccupied peer position.
-    fn free_slots(&self) {
-        let taken = self.scene.nodes.entries();
-        for slot in (0..self.scene.slots.count()).filter(|slot| !taken.iter().any(|(_, node)| node.slot == *slot)) {
-            let at = self.scene.slots.place(slot).from(self.scene.middle());
-            self.fill(&self.palette.seed, || self.circle(at, 2.0));
+    /// Draws the links. In a small ripple, arrows show who told whom.
+    fn links(&self, has_highlight: bool) {
+        let links = &self.scene.links;
+        let is_ripple = self.scene.axis.is_some();
+        if links.len() > MAX_LINKS && !is_ripple {
+            return;
         }
-    }
 
-    fn links(&self) {
+        let share = (FEW_LINKS / f64::from(u32::try_from(links.len()).unwrap_or(u32::MAX))).min(1.0);
+        let opacity = MAX_OPACITY * share.sqrt();
+        self.context.set_global_alpha(if has_highlight { opacity * BACKGROUND_FADE } else { opacity });
         // One-pixel lines draw ten times faster than wider ones, and the map has thousands.
-        let (colour, width) = match self.scene.axis {
-            Some(_) if self.scene.links.len() > MANY_LINKS => (&self.palette.news, 1.0),
-            Some(_) => (&self.palette.news, 1.4),
-            None if self.scene.links.len() > MAX_LINKS => return,
-            None if self.scene.links.len() > MANY_LINKS => (&self.palette.seed, 1.0),
-            None => (&self.palette.vine, 1.0),
-        };
-        if self.scene.axis.is_some() {
-            let is_crowded = self.scene.links.len() > MANY_LINKS;
-            self.context.set_global_alpha(if is_crowded { CROWDED_OPACITY } else { RIPPLE_OPACITY });
-        }
-        self.stroke(colour, width, || {
-            for (from, to) in &self.scene.links {
-                if let (Some(from), Some(to)) = (self.scene.nodes.get(from), self.scene.nodes.get(to)) {
-                    self.link_path(from.at, to.at);
-                }
+        let width = if share < 1.0 { 1.0 } else { 1.3 };
+        let colour = if is_ripple { &self.palette.news } else { &self.palette.edge };
+        if is_ripple && share >= 1.0 {
+            for link in links {
+                let Some(([from, to], receiver)) = self.scene.line(link).zip(self.scene.nodes.get(&link.1)) else {
+                    continue;
+                };
+                self.arrow([from, from, to], 1.1 * self.scene.mark_radius(receiver), colour, true);
             }
-        });
+        } else {
+            self.stroke(colour, width, || links.iter().for_each(|link| self.link(link)));
+        }
         self.context.set_global_alpha(1.0);
     }
 
-    /// Draws the server components and the path that changes take through them. The path is dashed where it is broken or
-    /// not yet known.
-    fn components(&self) {
-        let components = &self.scene.stations;
-        let end = self.scene.pipeline_end().map(|(node, is_entry)| (node.at, is_entry));
-        let mut following = components.iter().skip(1).map(|next| (next.at, next.part.tone != "bad")).chain(end);
-        for ComponentNode { part, at, .. } in components {
-            let tone = if part.tone == "ink" && part.after_ms.is_some() { "news" } else { part.tone };
-            if let Some((next, is_open)) = following.next() {
-                self.context.save();
-                if !is_open || tone == "bad" {
-                    // On failure the line is solid.
-                    drop(self.context.set_line_dash(&js_sys::Array::of1(&JsValue::from(4))));
+    /// Draws the server components, each with an arrow to the next. An arrow is dashed where the path is broken or not yet
+    /// known.
+    fn pipeline(&self) {
+        let scene = self.scene;
+        for (index, ComponentNode { part, at, .. }) in scene.stations.iter().enumerate() {
+            let at = at.from(scene.middle());
+            let colour =
+                self.palette.mark(if part.tone == "ink" && part.after_ms.is_some() { "news" } else { part.tone });
+            let is_up = part.tone != "bad";
+            if let Some(next) = scene.stations.get(index + 1) {
+                let is_open = is_up && next.part.tone != "bad";
+                self.arrow([at, at, next.at.from(scene.middle())], COMPONENT_RADIUS, colour, is_open);
+            } else if let Some((node, is_certain)) = scene.pipeline_end() {
+                let end = node.at.from(scene.middle());
+                if let Some((_, size)) = self.box_of(node) {
+                    let depth = if scene.is_tall { size.height } else { size.width };
+                    self.arrow([at, at, end], depth / 2.0, colour, is_up && is_certain);
+                } else {
+                    self.arrow([at, scene.gate(), end], 1.2 * scene.mark_radius(node), colour, is_up && is_certain);
                 }
-                let colour = self.palette.mark(if tone == "ink" { "idle" } else { tone });
-                self.stroke(colour, 1.6, || self.link_path(*at, next));
-                self.context.restore();
             }
-            let (Point { x, y }, half) = (at.from(self.scene.middle()), COMPONENT_RADIUS);
-            self.fill(self.palette.mark(tone), || self.context.rect(x - half, y - half, 2.0 * half, 2.0 * half));
+
+            let tile = || self.rounded(at, 2.0 * COMPONENT_RADIUS, 2.0 * COMPONENT_RADIUS);
+            self.fill(&self.palette.paper, tile);
+            self.stroke(colour, 1.4, || {
+                tile();
+                for line in COMPONENT_ICONS.get(index).copied().unwrap_or_default() {
+                    self.trace(line, at, COMPONENT_RADIUS);
+                }
+            });
         }
     }
 
-    /// Highlights the selection: peers and their links, a single link or a server component.
-    fn chosen(&self, chosen: &BTreeSet<PeerId>, pointed: SelectionKind) {
-        let is_selected = |(from, to): &&(PeerId, PeerId)| match pointed {
-            SelectionKind::Link => chosen.contains(from) && chosen.contains(to),
-            SelectionKind::Peers | SelectionKind::Part(_) => chosen.contains(from) || chosen.contains(to),
-        };
-        self.stroke(&self.palette.ink, 2.0, || {
-            for (from, to) in self.scene.links.iter().filter(is_selected) {
-                if let (Some(from), Some(to)) = (self.scene.nodes.get(from), self.scene.nodes.get(to)) {
-                    self.link_path(from.at, to.at);
-                }
-            }
-            for node in chosen.iter().filter_map(|peer| self.scene.nodes.get(peer)) {
-                self.circle(node.at.from(self.scene.middle()), self.scene.mark_radius(node) + SELECTION_GAP);
-            }
-            if let SelectionKind::Part(part) = pointed
-                && let Some(component) = self.scene.stations.get(part)
-            {
-                self.circle(component.at.from(self.scene.middle()), 1.7 * COMPONENT_RADIUS);
-            }
+    /// Draws an arrow that stops at a mark of the given `radius` around `to`.
+    fn arrow(&self, [from, bend, to]: [Point; 3], radius: f64, colour: &str, is_solid: bool) {
+        let before_end = |distance: f64| to.towards(bend, distance / to.distance(bend));
+        let tip = before_end(radius + ARROW_GAP);
+        let base = before_end(radius + ARROW_GAP + ARROW_LENGTH);
+        self.dash(if is_solid { 0 } else { 4 });
+        self.stroke(colour, 1.4, || {
+            self.line([from, bend]);
+            self.context.line_to(base.x, base.y);
         });
+        self.dash(0);
+
+        let across = Point { x: 0.6 * (tip.y - base.y), y: 0.6 * (base.x - tip.x) };
+        let head = [(across.x, across.y), (tip.x - base.x, tip.y - base.y), (-across.x, -across.y)];
+        self.fill(colour, || self.trace(&head, base, 1.0));
     }
 
-    /// Adds a link to the current path, curving around the centre.
-    fn link_path(&self, from: Polar, to: Polar) {
-        let middle = self.scene.middle();
-        let start = from.from(middle);
-        self.context.move_to(start.x, start.y);
-        for [a, b, end] in from.curves_to(to, middle) {
-            self.context.bezier_curve_to(a.x, a.y, b.x, b.y, end.x, end.y);
+    /// Highlights selected and hovered peers with their links and neighbours, a single link or a server component.
+    fn highlight(&self, chosen: &BTreeSet<PeerId>, pointed: SelectionKind) {
+        let scene = self.scene;
+        let is_active = |peer: &PeerId| chosen.contains(peer) || scene.hovered == Some(*peer);
+        let links = scene.links.iter().filter(|(from, to)| match pointed {
+            SelectionKind::Link => chosen.contains(from) && chosen.contains(to),
+            SelectionKind::Peers | SelectionKind::Part(_) => is_active(from) || is_active(to),
+        });
+        self.stroke(&self.palette.ink, 1.6, || links.clone().for_each(|link| self.link(link)));
+
+        for neighbour in links.flat_map(|(from, to)| [from, to]).filter(|peer| !is_active(peer)) {
+            self.encircle(neighbour, 1.2);
         }
+        for peer in chosen.iter().chain(&scene.hovered) {
+            self.encircle(peer, 2.6);
+        }
+        if let SelectionKind::Part(part) = pointed
+            && let Some(component) = scene.stations.get(part)
+        {
+            let side = 2.0 * COMPONENT_RADIUS + SELECTION_GAP;
+            self.stroke(&self.palette.ink, 2.0, || self.rounded(component.at.from(scene.middle()), side, side));
+        }
+    }
+
+    fn encircle(&self, peer: &PeerId, width: f64) {
+        let Some(node) = self.scene.nodes.get(peer) else { return };
+        let outline = || match self.box_of(node) {
+            Some((at, size)) => self.rounded(at, size.width + SELECTION_GAP, size.height + SELECTION_GAP),
+            None => self.circle(node.at.from(self.scene.middle()), 1.15 * self.scene.mark_radius(node) + 3.0),
+        };
+        self.fill(&self.palette.paper, outline);
+        self.stroke(&self.palette.ink, width, outline);
+    }
+
+    /// Returns the server's box if `node` is the server.
+    fn box_of(&self, node: &Node) -> Option<(Point, Size)> {
+        if node.status == Status::Origin { self.scene.server_box() } else { None }
+    }
+
+    fn link(&self, link: &(PeerId, PeerId)) {
+        if let Some(line) = self.scene.line(link) {
+            self.line(line);
+        }
+    }
+
+    fn line(&self, [from, to]: [Point; 2]) {
+        self.context.move_to(from.x, from.y);
+        self.context.line_to(to.x, to.y);
+    }
+
+    /// Sets the length of the dashes in later lines. 0 makes them solid.
+    fn dash(&self, length: u8) {
+        let pattern = if length == 0 { js_sys::Array::new() } else { js_sys::Array::of1(&JsValue::from(length)) };
+        // On failure the lines stay solid.
+        drop(self.context.set_line_dash(&pattern));
+    }
+
+    /// Adds a rectangle with round corners to the current path.
+    fn rounded(&self, centre: Point, width: f64, height: f64) {
+        let left = centre.x - width / 2.0;
+        // Only a negative radius fails.
+        drop(self.context.round_rect_with_f64(left, centre.y - height / 2.0, width, height, CORNER_RADIUS));
     }
 
     /// Draws the messages in flight: those new to their receiver if `fresh` is set, and duplicates otherwise.
@@ -207,12 +285,12 @@ impl Painter<'_> {
         let (colour, radius) = if fresh { (&self.palette.news, 4.5) } else { (&self.palette.edge, 2.5) };
         let draw = || {
             for particle in self.scene.particles.iter().filter(|particle| particle.fresh == fresh) {
-                let ends = self.scene.nodes.get(&particle.from).zip(self.scene.nodes.get(&particle.to));
-                let (Some((from, to)), Some(progress)) = (ends, particle.progress(frame.now_ms)) else { continue };
+                let ends = self.scene.line(&(particle.from, particle.to));
+                let Some(([from, to], progress)) = ends.zip(particle.progress(frame.now_ms)) else { continue };
                 if frame.still {
-                    self.link_path(from.at, to.at);
+                    self.line([from, to]);
                 } else {
-                    self.circle(from.at.towards(to.at, progress).from(self.scene.middle()), radius);
+                    self.circle(from.towards(to, progress), radius);
                 }
             }
         };
@@ -233,11 +311,15 @@ impl Painter<'_> {
 
     /// Draws a peer as in the legend. A running peer is a disc if local and a diamond if remote, filled from below.
     fn mark(&self, node: &Node) {
-        let (at, radius) = (node.at.from(self.scene.middle()), self.scene.mark_radius(node));
+        if let Some((at, size)) = self.box_of(node) {
+            return self.fill(&self.palette.ink, || self.rounded(at, size.width, size.height));
+        }
+
+        let at = node.at.from(self.scene.middle());
+        let radius = self.scene.mark_radius(node);
         let colour = self.palette.mark(node.tone());
         let outline = |radius| {
             match node.status {
-                Status::Origin => self.trace(SQUARE, at, radius),
                 Status::Failed => self.trace(TRIANGLE, at, radius),
                 status if status.is_problem() || node.state.is_ours() => self.circle(at, radius * 0.9),
                 _ => self.trace(DIAMOND, at, radius),
@@ -308,12 +390,32 @@ impl Painter<'_> {
         self.context.stroke();
     }
 
-    /// Draws text with a halo, which keeps it legible over links.
-    fn write(&self, label: &Label) {
-        let (context, Bounds { centre, width, .. }) = (self.context, label.bounds);
+    fn text(&self, text: &Annotations) {
+        let palette = self.palette;
+        let set_weight = |weight: &str| self.context.set_font(&format!("{weight} {}px {}", palette.size, palette.font));
+        set_weight("500");
+        for label in &text.labels {
+            self.write(label, palette.text(label.tone), &palette.paper);
+        }
+
+        set_weight("600");
+        if let Some(label) = &text.server {
+            self.write(label, &palette.paper, &palette.ink);
+        }
+        for (label, shade) in text.zones.iter().zip(palette.zones.iter().cycle()) {
+            let Some(label) = label else { continue };
+            self.fill(shade, || self.rounded(label.bounds.centre, label.bounds.width, label.bounds.height));
+            self.write(label, &palette.ink, shade);
+        }
+    }
+
+    /// Draws text with a halo, which keeps it legible on a ring.
+    fn write(&self, label: &Label, colour: &str, halo: &str) {
+        let context = self.context;
+        let Bounds { centre, width, .. } = label.bounds;
         context.set_line_width(4.0);
-        context.set_stroke_style_str(&self.palette.paper);
-        context.set_fill_style_str(self.palette.text(label.tone));
+        context.set_stroke_style_str(halo);
+        context.set_fill_style_str(colour);
         context.set_text_align(match label.side {
             side if side > 0.0 => "left",
             side if side < 0.0 => "right",

@@ -19,10 +19,7 @@ pub(super) fn follow_uploads(session: Session, uploads: Uploads, prefers_map: St
     let stored_ms = memo(move || session.model.with(last_stored_ms));
     let findings = use_context::<Findings>();
     // The map follows a deployed name.
-    let is_deployed = move || {
-        let file = session.model.with(|model| model.latest_file().map(ToString::to_string));
-        findings.and_then(|it| it.releases.map(|all| all.iter().any(|release| Some(&release.id) == file.as_ref())))
-    };
+    let is_deployed = move || session.model.with(|model| Some(findings?.is_deployed(model.latest_file()?)));
     let (mut seen_ms, mut seen_upload) = (None, None);
     effect(move || {
         let stored_ms = stored_ms.get();

@@ -1,14 +1,19 @@
 //! The panel of the Live view that colours the map by what the machines run under a service or name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use dashboard::layout::overlay::Overlay;
+use dashboard::layout::zones::Zones;
 use dashboard::model::Model;
-use dashboard::releases::{map, qualified, services};
+use dashboard::releases::{self, map, qualified, services};
 use dashboard::route::Tab;
+use dashboard::small_map::SmallMap;
 use dashboard::views;
+use gloo_timers::future::TimeoutFuture;
+use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::release_status::{ReleaseOut, page_of};
 use leptos::prelude::*;
+use shared::ids::PeerId;
 use shared::wire::event::PeerState;
 
 use crate::components::reactive::{effect, flag, memo, part, rows};
@@ -27,7 +32,7 @@ fn choices(release: &ReleaseOut) -> impl Iterator<Item = String> {
 }
 
 pub(crate) fn panel(session: Session) -> AnyView {
-    let Findings { releases: all, overlay, .. } = expect_context();
+    let Findings { releases: all, overlay, running, .. } = expect_context();
     let choice = RwSignal::new(CHANGING.to_owned());
     let options = memo(move || {
         let options: BTreeSet<_> = all.or_default(|all| all.iter().flat_map(choices).collect());
@@ -46,9 +51,11 @@ pub(crate) fn panel(session: Session) -> AnyView {
     let input = move || id.get().filter(|_| !document().hidden());
     refetch_on_events(session, input, fetched, move |id| async move { fetched.set(rest::releases::get(&id).await) });
     let release = memo(move || fetched.map(Clone::clone).filter(|release| id.read().as_ref() == Some(&release.id)));
-    let slots = memo(move || session.model.with(slots));
+    let peers = memo(move || session.model.with(peers));
+    let zones = track_roster(session, running);
     effect(move || {
-        overlay.set(release.read().as_ref().map_or_else(Overlay::default, |it| map::overlay(it, &slots.read())));
+        let marks = release.read().as_ref().map_or_else(Overlay::default, |it| map::overlay(it, &peers.read()));
+        overlay.set(Overlay { zones: zones.get(), ..marks });
     });
     return_to_map(session, memo(move || subject.get().and_then(|(_, rollout)| rollout)));
     let link = |release: &ReleaseOut| {
@@ -76,9 +83,34 @@ pub(crate) fn panel(session: Session) -> AnyView {
     .into_any()
 }
 
-fn slots(model: &Model) -> BTreeMap<shared::ids::PeerId, u32> {
+/// Keeps `running` up to date while Live is shown, and returns the machines' zones.
+fn track_roster(session: Session, running: RwSignal<SmallMap<PeerId, String>>) -> Memo<Zones> {
+    let roster = Fetched::<Vec<MachineOut>>::new();
+    let input = move || (session.tab() == Some(Tab::Live) && !document().hidden()).then_some(());
+    refetch_on_events(session, input, roster, move |()| async move {
+        let fetched = rest::fleet::roster().await;
+        // Parsing a large roster delays the animation. A millisecond for each machine makes such requests rare.
+        let pause_ms = fetched.as_ref().map_or(0, |all| u32::try_from(all.len()).unwrap_or(0));
+        roster.set(fetched);
+        TimeoutFuture::new(pause_ms).await;
+    });
+
+    effect(move || {
+        let mut lines = SmallMap::new();
+        roster.map(|all| {
+            for (id, line) in all.iter().filter_map(|machine| Some((machine.id, releases::running(machine)?))) {
+                lines.put(id, line);
+            }
+        });
+        running.set(lines);
+    });
+    let zone = |machine: &MachineOut| Some((machine.id, machine.zone.clone()?));
+    memo(move || roster.or_default(|all| Zones::of(&all.iter().filter_map(zone).collect::<Vec<_>>())))
+}
+
+fn peers(model: &Model) -> Vec<PeerId> {
     let peers = model.overview().into_iter().flat_map(|overview| &overview.peers);
-    peers.filter(|(_, view)| view.state != PeerState::Origin).map(|(id, view)| (*id, view.slot)).collect()
+    peers.filter(|(_, view)| view.state != PeerState::Origin).map(|(id, _)| *id).collect()
 }
 
 /// Leaves the ripple of the newest upload when a rollout begins.

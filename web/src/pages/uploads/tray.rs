@@ -1,7 +1,8 @@
 //! The collapsible upload tray and the prompt for names that already exist.
 
-use dashboard::model::upload::UploadTotals;
+use dashboard::model::upload::{UploadPhase, UploadTotals, is_candidate};
 use dashboard::route::Tab;
+use gloo_timers::future::TimeoutFuture;
 use leptos::callback::Callback;
 use leptos::html::Button;
 use leptos::prelude::*;
@@ -10,13 +11,48 @@ use shared::wire::rest::FileOut;
 use super::Uploads;
 use super::duplicates::NameChoice;
 use crate::components::focus;
-use crate::components::reactive::{Part, click, flag, memo, part, text};
-use crate::components::upload::{UploadActions, UploadList};
+use crate::components::reactive::{Part, click, effect, flag, memo, part, text};
+use crate::components::upload::{UploadActions, UploadItem, UploadList};
+use crate::tasks;
 
 /// Maximum number of names that the prompt spells out.
 const MAX_NAMES: usize = 5;
+/// How long finished uploads stay after the last of them has finished.
+const LINGER_MS: u32 = 8000;
 
 impl Uploads {
+    /// Removes finished uploads after a while, but not from under the pointer or the keyboard's focus.
+    pub(super) fn dismiss_when_finished(self) {
+        let finished = memo(move || self.list.read().iter().filter(|it| self.is_finished(it)).count() as u64);
+        let round = StoredValue::new(0_u32);
+        effect(move || {
+            let own = round.get_value().wrapping_add(1);
+            round.set_value(own);
+            if finished.get() == 0 {
+                return;
+            }
+            tasks::spawn(async move {
+                loop {
+                    TimeoutFuture::new(LINGER_MS).await;
+                    if round.try_get_value() != Some(own) {
+                        return;
+                    }
+                    if let Ok(None) = document().query_selector(".uploads:hover, .upload-tray :focus-visible") {
+                        return untrack(|| self.list.update(|list| list.retain(|item| !self.is_finished(item))));
+                    }
+                }
+            });
+        });
+    }
+
+    /// Returns whether the upload is on all machines, was superseded or has started a rollout. Reactive.
+    fn is_finished(self, item: &UploadItem) -> bool {
+        let UploadPhase::Stored(file) = &*item.phase.read() else { return false };
+        is_candidate(file)
+            || self.deliveries.counts(file).is_some_and(|counts| counts.is_complete())
+            || self.latest(&file.id).is_some_and(|latest| latest.0 > file.version)
+    }
+
     /// Renders the tray while [`Session::tab`](crate::session::Session::tab) is `tab`. The element with the ID `picker`
     /// takes the focus from removed buttons.
     pub(crate) fn tray(self, tab: impl Into<Option<Tab>>, picker: &'static str) -> Part {
