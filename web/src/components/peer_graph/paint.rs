@@ -72,7 +72,7 @@ pub fn messages(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Pal
     painter.messages(frame, true);
 }
 
-/// Draws the background layer: zones, rings, links, the pipeline, peers and labels.
+/// Draws the background layer: rings, links, zones, the pipeline, peers and labels.
 pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &Palette, frame: FrameParams<'_>) {
     let painter = Painter { context, scene, palette };
     context.clear_rect(0.0, 0.0, frame.size.width, frame.size.height);
@@ -81,11 +81,11 @@ pub fn background(context: &CanvasRenderingContext2d, scene: &Scene, palette: &P
     context.set_text_baseline("middle");
     let text = labels::annotate(scene, frame.chosen, palette.size, palette.sparse_labels);
 
-    painter.zones();
     if let Some(axis) = scene.axis {
         painter.rings(axis);
     }
     painter.links(scene.hovered.is_some() || !frame.chosen.is_empty());
+    painter.zones();
     painter.dash(3);
     painter.stroke(&palette.edge, 1.0, || text.leaders.iter().for_each(|leader| painter.line(*leader)));
     painter.dash(0);
