@@ -10,7 +10,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-WINDOW = "1200,860"
+WINDOW = "1280,900"
 FRAME_S = 0.2
 CLICK_AT_S = 1.5
 LENGTH_S = 9.0

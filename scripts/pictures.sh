@@ -2,6 +2,7 @@
 # Regenerates the pictures from a running overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
 # docs/releases.png, docs/abort.webp.
 # Needs Chromium (scripts/test-setup.sh installs it), img2webp (the package webp) and a binary (make build, or make run).
+# It listens on twelve ports from PORT (default 18080).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/say.sh
@@ -11,7 +12,7 @@ binary=${1:-$target/debug/grapevine}
 [ -x "$binary" ] || die "$binary not found; pass its path: scripts/pictures.sh BINARY"
 # With the features of the other builds, whose dependencies it can then use.
 cargo build -q -p dashboard -p grapevine-test-features --example ripple
-port=18080
+port=${PORT:-18080}
 work=$(mktemp -d)
 "$binary" serve --port "$port" --peer-port "$((port + 1))" --peers 0 --data-dir "$work/data" >"$work/log" 2>&1 &
 pids=($!)
@@ -97,5 +98,5 @@ chromedriver --port="$((port + 9))" --allowed-ips=127.0.0.1 >"$work/chromedriver
 pids+=($!)
 is_live() { curl -s "$api/releases" | grep -q '"counts":{"live":5}'; }
 until_so is_live
-python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/#live" docs/abort.webp
+python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/" docs/abort.webp
 say docs/abort.webp
