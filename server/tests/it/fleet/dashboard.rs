@@ -3,18 +3,21 @@
 use grapevine_base::log_lines::LISTENING;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::readiness::ReadyOut;
-use grapevine_testbed::fleet::{FailingHook, Fleet, states};
+use grapevine_testbed::fleet::{FailingHook, Fleet, cluster_command, form, states};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::process::{Process, forwarded};
 use grapevine_testbed::rabbit::{Access, SharedRabbit};
+use grapevine_testbed::wait::eventually;
 use serde_json::json;
+use shared::wire::accounts::UserRole;
 use shared::wire::condition::Condition;
 use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Failed, Fetching, Offline};
 use shared::wire::rest::{FileOut, HoldersOut, TopologyOut};
 
+use crate::access::add_user_with_token;
 use crate::support::browser::Browser;
 
 const MARKUP: &str = "<b id=injected>";
@@ -198,4 +201,26 @@ async fn each_problem_is_named_and_explained_until_it_is_repaired() {
     wait_for_table(&browser, &rollout).await;
     wait_for_condition(&fleet, Condition::RolloutFailed, false).await;
     wait_for_condition(&fleet, Condition::MachinesOffline, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_those_who_see_a_name_learn_that_a_machine_runs_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [alice, bob] = ["alice", "bob"].map(|name| add_user_with_token(dir.path(), name, UserRole::User));
+    cluster_command(dir.path(), &["init"]);
+    let fleet = Fleet::start(dir, true, 0, &[]);
+    let target = tempfile::tempdir().unwrap();
+    let _machine = fleet.peer("web-1", &["--deploy", &format!("alice/site={}/live", target.path().display())]);
+    let client = reqwest::Client::new();
+    let upload = client.post(format!("{}/files", fleet.url)).bearer_auth(&alice).multipart(form("site", b"one"));
+    upload.send().await.unwrap().error_for_status().unwrap();
+
+    let machine = async |token: &str| {
+        let response = client.get(format!("{}/machines", fleet.url)).bearer_auth(token).send().await.unwrap();
+        response.json::<serde_json::Value>().await.unwrap()[0].clone()
+    };
+    let expected = json!([{"name": "alice/site", "version": 1, "candidate": false}]);
+    eventually("the owner sees the release", async || machine(&alice).await["runs"] == expected).await;
+    let redacted = machine(&bob).await;
+    assert!(redacted["name"] == "web-1" && redacted.get("runs").is_none(), "{redacted}");
 }
