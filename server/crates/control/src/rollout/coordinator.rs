@@ -203,9 +203,13 @@ impl Rollout {
             if trial.is_waiting() {
                 trial.zone.clone_from(&observation.zone);
             }
-            // Only a restore from a backup makes a server forget a grant.
+
+            // Adopt a trial that the machine runs without a lease. A restore from a backup forgets the grant. An outage
+            // that outlasts the lease ends it before the machine reconnects, although the machine may have begun its soak
+            // again. It would then never ask for another trial. Test: `soak_continues_to_a_promotion`.
+            let has_outlived_lease = trial.is_excused && observation.passes == Some(self.candidate.rollout);
             if let Some(&(Progress::Trying { attempt } | Progress::Healthy { attempt })) = progress
-                && attempt > trial.attempt
+                && (attempt > trial.attempt || (attempt == trial.attempt && has_outlived_lease))
                 && trial.is_waiting()
             {
                 if trial.state == TrialState::Preparing {
