@@ -23,6 +23,7 @@ for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
+. scripts/tools.sh
 . scripts/manual.sh
 . scripts/old-releases.sh
 . scripts/compat/harness.sh
@@ -101,9 +102,7 @@ run_scenarios() {
 }
 
 if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0; fi
-for tool in curl jq epmd "$RABBITMQ"; do
-    have "$tool" || die "$tool is missing; run 'apt-get install curl jq rabbitmq-server'"
-done
+provide curl jq rabbitmq-server || die "install curl, jq and RabbitMQ first"
 for RELEASE; do
     [ -n "${COMMITS[$RELEASE]:-}" ] || die "unknown release $RELEASE; choose from ${!COMMITS[*]}"
     [ -n "${BINARIES[$RELEASE]}" ] || provide_release "$RELEASE"

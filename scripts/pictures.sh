@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Regenerates the pictures from a running overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
 # docs/releases.png, docs/abort.webp.
-# Needs Chromium (scripts/test-setup.sh installs it), img2webp (the package webp) and a binary (make build, or make run).
+# Needs the packages chromium, chromium-driver and webp, and a binary (make build, or make run).
 # It listens on twelve ports from PORT (default 18080).
 set -euo pipefail
 cd "$(dirname "$0")/.."

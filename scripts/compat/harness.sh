@@ -2,7 +2,6 @@
 # Starts, stops and queries the processes of a scenario. Each scenario runs in its own directory below $WORK.
 
 # The wrapper in /usr/sbin switches user and drops the environment.
-RABBITMQ=/usr/lib/rabbitmq/bin/rabbitmq-server
 TIMEOUT_SECONDS=120
 declare -A PIDS=()
 
@@ -72,7 +71,7 @@ start_rabbitmq() {
         RABBITMQ_DIST_PORT=$((port + 2)) RABBITMQ_MNESIA_BASE="$dir/mnesia" RABBITMQ_LOG_BASE="$dir/log" \
         RABBITMQ_PID_FILE="$dir/pid" RABBITMQ_ENABLED_PLUGINS_FILE="$dir/plugins" \
         RABBITMQ_CONFIG_FILE="$dir/rabbitmq.conf" RABBITMQ_CONF_ENV_FILE=/dev/null \
-        RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='-kernel inet_dist_use_interface {127,0,0,1}' "$RABBITMQ"
+        RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='-kernel inet_dist_use_interface {127,0,0,1}' "$(find_program rabbitmq-server)"
     eventually grep -rqs 'Server startup complete' "$dir/log"
     AMQP_URL=amqp://guest:guest@127.0.0.1:$port/%2f
 }
