@@ -3,7 +3,7 @@
 #
 #   scripts/test-package.sh [--binary FILE]...   test these binaries instead of those of scripts/dist.sh
 #
-# GRAPEVINE_LAST_PACKAGE names the Debian package of release 0.4.0, which is otherwise built.
+# GRAPEVINE_LAST_PACKAGE names the Debian package of release 0.5.0, which is otherwise built.
 set -euo pipefail
 scripts=$(dirname "${BASH_SOURCE[0]}")
 if [ $# = 0 ]; then "$scripts/dist.sh"; else "$scripts/package.sh" "$@"; fi
@@ -18,8 +18,8 @@ grep -qx ID=debian /etc/os-release || die "the package test needs Debian"
 apt_install debootstrap iproute2 qemu-user-static
 
 if [ -z "$last_package" ]; then
-    build_release 0.4.0 "$TARGET/compat/target"
-    last=$(dirname "$(release_binary 0.4.0)")
+    build_release 0.5.0 "$TARGET/compat/target"
+    last=$(dirname "$(release_binary 0.5.0)")
     strip -o "$last/stripped" "$last/grapevine"
     compgen -G "$last/package/*.deb" >/dev/null || CARGO_TARGET_DIR=$last "$last/scripts/package.sh" --binary "$last/stripped"
     last_package=$(echo "$last"/package/*.deb)
