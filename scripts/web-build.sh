@@ -99,9 +99,9 @@ cat web/ui/styles/{base,shell,controls,tables,graph,status,files,machines,releas
 if [ "$PROFILE" = wasm-release ]; then
     say "optimising and compressing the dashboard"
     for module in "$new"/*.wasm; do
-        # The second pass saves about 1 kB of the first load.
+        # The second pass saves about 1 kB of the first load, and putting similar functions together 6 kB after compression.
         # It warns of names that it doesn't know, which aren't kept.
-        wasm-opt --quiet -Oz -Oz --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
+        wasm-opt --quiet -Oz -Oz --reorder-functions-by-name --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
         mv "$new/opt" "$module"
     done
     sed -i '/href="web\.js"/{p;s/web\.js/parts.js/}' "$new/index.html"
