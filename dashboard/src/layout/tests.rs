@@ -90,8 +90,9 @@ fn assert_clear(scene: &Scene, text: &Annotations) {
     let (server, server_size) = scene.server_box().unwrap();
 
     let links = scene.links.iter().filter_map(|link| scene.line(link));
-    let lines = links.chain(text.leaders.iter().copied()).chain([[stations[0], server]]);
-    let mut ink: Vec<_> = lines.flat_map(|[a, b]| (0..=100).map(move |n| a.towards(b, f64::from(n) / 100.0))).collect();
+    let strokes = links.chain(text.leaders.iter().copied()).chain([[stations[0], server]]);
+    let mut ink: Vec<_> =
+        strokes.flat_map(|[a, b]| (0..=100).map(move |n| a.towards(b, f64::from(n) / 100.0))).collect();
     for (_, node) in scene.nodes.entries() {
         let edge = |n| Polar { turn: f64::from(n) / 16.0, reach: 1.15 * scene.mark_radius(node) };
         ink.extend((0..16).map(|n| edge(n).from(node.at.from(scene.middle()))));

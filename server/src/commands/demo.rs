@@ -34,6 +34,7 @@ use tower_service::Service as _;
 use tracing::{info, warn};
 
 use crate::args::DEFAULT_URL;
+use crate::args::cluster::DATA_DIR;
 use crate::args::serve::Serve;
 use crate::commands::transfer_policy;
 
@@ -135,12 +136,14 @@ pub(super) fn advice(supervisor: &Supervisor, url: &str, data_dir: &Path) -> Vec
     if !variables.is_empty() {
         lines.push(format!("to use grapevine in another terminal: export {}", variables.join(" ")));
     }
-    // A server that leaves the demonstration out may hold data that others rely on.
-    if supervisor.workload().get().is_some() {
+    // A directory that the operator chose, or one without the demonstration, may hold other data.
+    if supervisor.workload().get().is_none() {
+        lines.push("to see the demonstration: start on loopback, with an empty --data-dir".to_owned());
+    } else if data_dir.ends_with(DATA_DIR) {
         let dir = std::path::absolute(data_dir).unwrap_or_else(|_no_working_dir| data_dir.to_owned());
         lines.push(format!("to start afresh: press Ctrl+C, and delete {}", quote(&dir.to_string_lossy())));
     } else {
-        lines.push("to see the demonstration: start on loopback, with an empty --data-dir".to_owned());
+        lines.push("to start afresh: press Ctrl+C, and start with an empty --data-dir".to_owned());
     }
     lines
 }

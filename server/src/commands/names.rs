@@ -213,7 +213,12 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
         }
     }
 
-    let files = session.list_all(prefix.unwrap_or_default()).await?;
+    // Without `--all`, the prefix may omit the owner.
+    let prefix = prefix.unwrap_or_default();
+    let mut files = session.list_all(if all { prefix } else { "" }).await?;
+    files.retain(|file| {
+        all || file.filename.starts_with(prefix) || format!("{}/{}", file.owner_id, file.filename).starts_with(prefix)
+    });
     let mut files: Vec<_> = files.into_iter().map(|file| deployed.delivery(file)).collect();
     if common.json {
         files.dedup_by_key(|file| (file.owner_id.clone(), file.filename.clone()));

@@ -9,6 +9,7 @@ use grapevine_api::headers::forwarded::Proxies;
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
 use grapevine_api::monitor::Host;
+use grapevine_api::monitor::Monitor;
 use grapevine_api::notify::{Notifier, ReceiverUrl};
 use grapevine_api::public_url::AllowedHost;
 use grapevine_api::{AppState, HttpConfig, listener};
@@ -129,16 +130,17 @@ pub(super) async fn run(
     log_ready(scheme, bound, &advice);
     listener::start(listener, router, limits, certificate, &tasks);
     service::report_started();
+
     signals.asked_to_stop().await;
-    info!("stopping");
-    service::report_stopping(&monitor);
-    stop_activity(&hub, &bridge_tasks, lab).await;
+    stop_activity(&monitor, &hub, &bridge_tasks, lab).await;
     ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
     Ok(())
 }
 
 /// Must precede the [`ShutdownSequence`].
-async fn stop_activity(hub: &Hub, bridge_tasks: &Tasks, lab: Lab) {
+async fn stop_activity(monitor: &Monitor, hub: &Hub, bridge_tasks: &Tasks, lab: Lab) {
+    info!("stopping");
+    service::report_stopping(monitor);
     hub.close();
     bridge_tasks.cancel();
     // Joins the lab's threads, which stop within milliseconds.

@@ -42,12 +42,14 @@ fn repeated_value(flag: &str, matches: &ArgMatches, layers: &Layers<'_>) -> Opti
         return None;
     }
 
+    let without_query = |url: &str| url.split(['?', '#']).next().unwrap_or_default().to_owned();
     Some(match (flag, value.rsplit_once('@')) {
         ("token", _) => "TOKEN".to_owned(),
         ("url" | "proxy", Some((start, host))) => {
             let scheme = start.split_once("://").map_or("http", |(scheme, _)| scheme);
-            format!("{scheme}://USER:PASSWORD@{host}")
+            format!("{scheme}://USER:PASSWORD@{}", without_query(host))
         }
+        ("url" | "proxy", None) => without_query(&value),
         _ => value.into_owned(),
     })
 }

@@ -122,7 +122,10 @@ fn server_without_accounts_needs_an_owner_or_a_user() {
     let workspace = site(&fleet);
     let run = |status, args: &str| Terminal(&workspace).run(status, &format!("grapevine {args} --url {}", fleet.url));
     workspace.run("push site");
-    assert!(run(0, "ls").contains("alice/site  v1"));
+    for args in ["ls", "ls si", "ls alice/si"] {
+        assert!(run(0, args).contains("alice/site  v1"), "{args}");
+    }
+    assert!(!run(0, "ls other").contains("alice/site"));
     for command in ["push", "pull", "history", "diff", "rollback", "policy", "rollout pause", "trace", "rm"] {
         let refusal = run(1, &format!("{command} site"));
         assert!(refusal.contains("pass --user") && !refusal.contains("authentication"), "{refusal}");
@@ -156,6 +159,18 @@ async fn push_skips_stopped_peers_that_would_not_store_it_and_shows_each_step_on
     assert!(stdout.starts_with("site v2: 2 of 2 machines done"), "{stdout}");
     assert_eq!(stderr.matches("passed on 0 of 2").count(), 1, "{stderr}");
     assert!(!stderr.contains("forget"), "{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_single_run_is_not_skipped() {
+    let fleet = Fleet::open(1, &[]);
+    let workspace = site(&fleet);
+    workspace.run("push site/healthz --wait 1m");
+    let flags = "--port 0 --machine-name job --data-dir job --on-held /bin/false --once";
+    Terminal(&workspace).run(1, &format!("grapevine peer --peer {} {flags}", fleet.server.addr));
+
+    fleet.wait_for_machine("job", MachineState::Stopped).await;
+    assert!(workspace.expect(1, "status healthz").stdout.contains("1 of 2 machines done"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,10 +227,10 @@ fn demonstration_says_how_to_use_it_and_how_to_start_afresh() {
         let workspace = Workspace::offline();
         let terminal = Terminal(&workspace);
         let prefix = if is_on_path { "" } else { "PATH=/nowhere;" };
-        let flags = "--demo --peers 1 --port 0 --peer-port 0 --data-dir data";
+        let flags = "--demo --peers 1 --port 0 --peer-port 0";
         let server =
             Process::start_via(terminal.command(&format!("{prefix} exec '{}' serve {flags}", binary().display())), &[]);
-        assert!(server.wait_for_log("to start afresh").contains(workspace.path("data").to_str().unwrap()));
+        assert!(server.wait_for_log("to start afresh").contains(workspace.path("grapevine-data").to_str().unwrap()));
         assert_eq!(server.count("user add"), 0);
 
         let line = server.wait_for_log("in another terminal");

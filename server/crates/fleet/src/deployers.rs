@@ -25,7 +25,7 @@ impl Fleet {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.has_condition(ConditionCode::ConfigInvalid))
     }
 
-    /// Returns whether a machine is ephemeral and has stopped.
+    /// Returns whether a machine has stopped and is not expected to return.
     #[doc(hidden)] // internal
     pub fn has_departed(&self, id: &PeerId) -> bool {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.facts().has_departed)

@@ -245,9 +245,11 @@ impl Machine {
 
     /// Returns the facts that are the same for every file.
     pub(crate) fn facts(&self) -> Facts<'_> {
+        // `peer --once` is ephemeral too, but it keeps its content, and skipping it would hide its failure.
+        let is_disposable = self.is_enrolled_ephemeral.unwrap_or(self.is_ephemeral() && !self.info.stores_content);
         Facts {
             presence: self.presence(),
-            has_departed: self.state == MachineState::Stopped && self.is_ephemeral(),
+            has_departed: self.state == MachineState::Stopped && is_disposable,
             is_legacy: self.source == MachineSource::Legacy,
             ..Facts::default()
         }

@@ -117,10 +117,10 @@ fn installed_package_neither_starts_nor_enables_its_service() {
     // Does what a package's script does, with the `PATH` that apt would give it. A real start of this service would fail.
     home.stub(
         "apt-get",
-        r#"case $* in *update) exit ;; esac
+        r"case $* in *update) exit ;; esac
         for option; do case $option in DPkg::Path=*) PATH=${option#*=} ;; esac; done
         export DPKG_ROOT=$HOME/root DPKG_MAINTSCRIPT_PACKAGE=sample
-        deb-systemd-helper enable sample.service && invoke-rc.d sample start && deb-systemd-invoke start sample.service"#,
+        deb-systemd-helper enable sample.service && invoke-rc.d sample start && deb-systemd-invoke start sample.service",
     );
 
     let installed = home.run(". scripts/say.sh; apt_install sample");

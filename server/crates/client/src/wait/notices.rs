@@ -61,7 +61,9 @@ impl Absentees {
         for DeliveryMachine { name, machine_state, .. } in named {
             let forget = Hint::client("machines forget").operand(name);
             let name = printable(name);
-            warn!("waiting for {name}, which is {machine_state}; start it or, if it is gone for good, run {forget}");
+            warn!(
+                "waiting for {name}, which is {machine_state}; start it or, if it is gone for good, run {forget} as an admin"
+            );
         }
         if !others.is_empty() {
             let others = counted(others.len() as u64, "more absent machine");

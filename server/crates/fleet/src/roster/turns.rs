@@ -12,7 +12,7 @@ use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::halt::{Halt, HaltRemedy};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
-use shared::ids::{FileId, PeerId};
+use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::NameKey;
 use shared::wire::update::FileUpdate;
@@ -162,7 +162,7 @@ impl Roster {
 
         let FileUpdate { version, name, owner, .. } = &**latest;
         let halt = Halt { version: version.0, machine: failed.clone(), remedy, message: String::new() };
-        let rollback = Hint::for_name("rollback", owner.as_ref()?.as_str(), name);
+        let rollback = Hint::for_name("rollback", owner.as_ref().map_or("OWNER", UserId::as_str), name);
         Some(Halt { message: halt.describe(rollback, Hint::client("machines hold").operand(failed)), ..halt })
     }
 

@@ -38,7 +38,7 @@ impl BadBlobs {
     pub fn new(hub: Hub) -> Self {
         Self {
             hub,
-            hint: "With the server stopped, `grapevine fsck` lists them",
+            hint: "With the server stopped, `grapevine fsck` on its data directory lists them",
             known: Mutex::default(),
             tried: Mutex::default(),
         }

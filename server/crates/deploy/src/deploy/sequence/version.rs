@@ -161,7 +161,7 @@ impl<H: Host> Sequence<H> {
         if self.is_one_run
             && let Some(goal) = version
         {
-            let result = Some(Err("the machine is held; run `grapevine machines unhold`".to_owned()));
+            let result = Some(Err("the machine is held; run `grapevine machines unhold MACHINE`".to_owned()));
             self[id].pursuit.outcome = Some(Outcome { update: goal.update, pushes, result });
         }
     }
