@@ -269,7 +269,16 @@ async fn dashboard_reports_server_hang_crash_and_recovery() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_is_accessible_in_both_themes() {
+async fn light_dashboard_is_accessible() {
+    Box::pin(check_accessibility("light")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dark_dashboard_is_accessible() {
+    Box::pin(check_accessibility("dark")).await;
+}
+
+async fn check_accessibility(scheme: &str) {
     let fleet = Fleet::open(5, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
@@ -292,8 +301,8 @@ async fn dashboard_is_accessible_in_both_themes() {
         )
     };
     let check = async |when: &str| {
-        for (scheme, pixels) in [("light", 1280), ("light", 360), ("dark", 360), ("dark", 1280)] {
-            browser.set_color_scheme(scheme).await;
+        browser.set_color_scheme(scheme).await;
+        for pixels in [360, 1280] {
             width(pixels).await;
             for view in ["live", "machines", "files", "time", "lab", "simulator"] {
                 browser.open_view(view).await;

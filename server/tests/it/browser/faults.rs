@@ -170,10 +170,11 @@ async fn lab_shows_starvation_deadlock_and_lost_updates() {
     let change = format!(
         "const field = {packets}.querySelector('input'); field.value = 1; field.dispatchEvent(new Event('change'))"
     );
-    browser.eval(&change).await.unwrap();
+    // A run with one item could finish before the click that stops it.
     browser.click("[data-testid='lab-run']").await;
     browser.click("[data-testid='lab-stop']").await;
     browser.wait_for_text("lab-section", "Run finished").await;
+    browser.eval(&change).await.unwrap();
     browser.click("[data-testid='lab-run']").await;
     browser.wait_for_text("lab-turns", "FIFO").await;
     browser.wait_for_text("lab-deadlocks", "Deadlock: thread").await;

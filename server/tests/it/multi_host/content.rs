@@ -95,6 +95,9 @@ async fn damaged_object_is_never_served_and_is_repaired_from_a_peer() {
 
     peer.restart();
     host.wait_for("/ready", |ready| !is_bad(ready)).await;
+    // The bucket also looks tidy before the repaired copy is uploaded.
+    let is_intact = |key: &String| storage.bucket.read(key).as_ref() == Some(&content);
+    eventually("the bucket has the repaired copy", async || storage.bucket.blobs().iter().any(is_intact)).await;
     storage.wait_until_tidy(1).await;
     assert!(storage.bucket.read(&storage.bucket.blobs()[0]) == Some(content));
 }
