@@ -8,6 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 WASM=wasm32-unknown-unknown
 version=$(oldest_rust)
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}/oldest-rust")
 
 rustup_compiler() { RUSTUP_AUTO_INSTALL=0 rustup which --toolchain "$version" rustc 2>/dev/null; }
 
@@ -19,16 +20,10 @@ if ! RUSTC=$(rustup_compiler); then
         die "failed to install Rust $version; that needs rustup or micromamba"
     RUSTC=$TOOLS/rust-$version/bin/rustc
 fi
-export RUSTC PATH=${RUSTC%/*}:$PATH CARGO_TARGET_DIR=$TOOLS/oldest-rust-target CARGO_INCREMENTAL=0
+export RUSTC PATH=${RUSTC%/*}:$PATH CARGO_TARGET_DIR=$target CARGO_INCREMENTAL=0
 # An empty page, because another build may be replacing web/dist meanwhile.
 export GRAPEVINE_DASHBOARD_DIR=$CARGO_TARGET_DIR/dashboard
 mkdir -p "$GRAPEVINE_DASHBOARD_DIR" && touch "$GRAPEVINE_DASHBOARD_DIR/index.html"
-
-# Checkouts share the checked dependencies. Cargo cannot tell their own crates apart, so those are always checked again.
-mapfile -t own < <(cargo tree --locked --workspace --depth 0 --prefix none | sed -n 's/^\([^ ]*\) .*/--package=\1/p')
-cargo clean --quiet "${own[@]}"
-cargo clean --quiet "${own[@]}" --target "$WASM"
-cargo clean --quiet --manifest-path scripts/pack/Cargo.toml --package pack
 
 say "checking with $("$RUSTC" --version)"
 # Nothing is linked, so optimising the C libraries would be wasted.
