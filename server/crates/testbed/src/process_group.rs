@@ -37,7 +37,18 @@ pub struct ProcessGroup {
 impl ProcessGroup {
     /// Starts `command`. `STOP_SIGNAL` in `environment` replaces SIGKILL.
     pub fn spawn(command: &[&str], log: &Path, environment: &[(&str, String)]) -> Self {
-        let mut watchdog = Command::new("bash")
+        // Its own group keeps Ctrl+C from killing the watchdog before it cleans up.
+        Self::watch(Command::new("bash").process_group(0), command, log, environment)
+    }
+
+    /// Starts `command` in its own session. Linux usually divides CPU time between sessions before processes, so a server
+    /// that computes on one thread is not starved by the many threads of other tests.
+    pub(crate) fn spawn_session(command: &[&str], log: &Path, environment: &[(&str, String)]) -> Self {
+        Self::watch(Command::new("setsid").arg("bash"), command, log, environment)
+    }
+
+    fn watch(bash: &mut Command, command: &[&str], log: &Path, environment: &[(&str, String)]) -> Self {
+        let mut watchdog = bash
             .args(["-c", WATCHDOG, "guardian"])
             .args(command)
             .envs(environment.iter().map(|(name, value)| (name, value)))
@@ -45,8 +56,6 @@ impl ProcessGroup {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::options().append(true).create(true).open(log).unwrap())
-            // Keep Ctrl+C from killing the watchdog before it cleans up.
-            .process_group(0)
             .spawn()
             .unwrap();
         let mut group = String::new();

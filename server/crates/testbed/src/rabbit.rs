@@ -179,7 +179,8 @@ impl Rabbit {
         self.kill().await;
         let log = self.dir.join("rabbit.log");
         let environment = environment(&self.dir, self.ports);
-        let spawned = spawn_blocking(move || ProcessGroup::spawn(&[&program("rabbitmq-server")], &log, &environment));
+        let spawned =
+            spawn_blocking(move || ProcessGroup::spawn_session(&[&program("rabbitmq-server")], &log, &environment));
         self.node = Some(spawned.await.unwrap());
     }
 

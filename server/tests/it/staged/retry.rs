@@ -45,10 +45,10 @@ async fn tolerated_failure_stays_in_its_stage_while_the_soak_counts_down() {
     let browser = Browser::open(&format!("{}/ui/#releases/alice/site", fleet.url)).await;
     browser.wait_for_text("stages", "1 machine: 1 soaking, 4").await;
     browser.wait_for_count("[aria-label='Stages'] > :first-child [data-cell]", 2).await;
-    check_appearance(&browser, "releases-soak").await;
     let title = "document.querySelector('[aria-label=Stages] strong').innerText";
     let shown = browser.eval(&format!("return {title}")).await.unwrap();
     browser.wait_until(&format!("return {title} != {shown}")).await;
+    check_appearance(&browser, "releases-soak").await;
     browser.click("[aria-label='Stages'] > :first-child [aria-label='web-1: failed']").await;
     browser.wait_for_text("machine-details", "web-1").await;
 }
