@@ -11,6 +11,7 @@ use grapevine_control::wire::releases::{DiffOut, Origin};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::{Process, binary};
 use reqwest::Method;
 use shared::wire::accounts::UserRole;
@@ -127,6 +128,7 @@ fn shell(workspace: &Workspace, script: &str) -> Outcome {
 
 #[test]
 fn piped_diff_applies_with_patch_and_git() {
+    require(&["git", "patch"]);
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
     for (path, old, new) in [
