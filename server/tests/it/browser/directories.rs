@@ -36,7 +36,7 @@ fn write(path: &Path, content: &str) {
 
 async fn open(fleet: &Fleet, view: &str) -> Browser {
     let browser = Browser::open(&format!("{}/ui/#{view}", fleet.url)).await;
-    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_until_current().await;
     browser
 }
 

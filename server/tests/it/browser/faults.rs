@@ -164,6 +164,7 @@ async fn frozen_peer_catches_up_and_lesson_tracks_progress() {
 async fn lab_shows_starvation_deadlock_and_lost_updates() {
     let fleet = Fleet::open(5, &[]);
     let browser = Browser::open(&format!("{}/ui/#lab", fleet.url)).await;
+    browser.wait_until_current().await;
     browser.find("[data-testid='lab-run']").await;
     let packets =
         "[...document.querySelectorAll('.fields label')].find(label => /Items per producer/.test(label.textContent))";

@@ -67,6 +67,13 @@ impl Browser {
         }
     }
 
+    /// Waits for the first snapshot, which follows the connection. Until then, the dashboard refuses every action.
+    pub(crate) async fn wait_until_current(&self) {
+        self.wait_for_text("connection", "Connected").await;
+        self.wait_until("return /updated/.test(document.body.textContent)").await;
+        self.wait_for_count("[data-testid='page'].old", 0).await;
+    }
+
     /// Navigates to a dashboard view.
     pub(crate) async fn open_view(&self, view: &str) {
         self.click(&format!("nav [href='#{view}']")).await;
