@@ -103,6 +103,6 @@ async fn old_version_is_kept_while_new_one_has_no_source() {
     fleet.server.kill();
     *peer.args.iter_mut().find(|arg| arg.ends_with(&format!(":{port}"))).unwrap() = metadata_peer.addr.clone();
     peer.restart();
-    peer.process().wait_for_logs(&[&applied_line, "cannot download"]);
+    peer.process().wait_for_logs(&[applied_line.as_str(), "cannot download"]);
     assert!(peer.blob_path(&first).exists(), "neither version is stored");
 }

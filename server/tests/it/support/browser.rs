@@ -43,7 +43,8 @@ impl Browser {
         let dir = tempfile::tempdir().unwrap();
         let command = [chromedriver.as_str(), &format!("--port={port}"), "--allowed-ips=127.0.0.1"];
         // The driver creates the browser's profile in the temporary directory.
-        let environment = [("TMPDIR", dir.path().display().to_string())];
+        // Chromium decodes file names by the locale.
+        let environment = [("TMPDIR", dir.path().display().to_string()), ("LC_ALL", "C.UTF-8".to_owned())];
         let processes = ProcessGroup::spawn(&command, &dir.path().join("log"), &environment);
         let driver_url = format!("http://127.0.0.1:{port}");
         let driver = session(&driver_url, flags).await;
