@@ -100,7 +100,9 @@ impl Host {
         if is_running && !peer.status.is_empty() && connection.session.is_none() && connection.down_until_ms <= now_ms {
             connection.session = Some(self.accept(peer.id, peer.labels.clone(), &peer.status));
         }
-        while let Some((_, status)) = connection.reports.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
+        while connection.reports.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+            && let Some((_, status)) = connection.reports.pop_front()
+        {
             let known = connection.received.as_ref();
             let (ticket, _) = connection.session.as_ref().unwrap();
             self.apply(*ticket, messages(peer.id, known, &status, names));

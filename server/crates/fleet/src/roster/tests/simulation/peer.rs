@@ -300,7 +300,9 @@ impl Peer {
         let of_file = |file: &FileId| NAMES.iter().position(|name| name.name.as_str() == file.as_str());
         let of_key = |key| NAMES.iter().position(|name| name.key() == key);
         for connection in &mut self.connections {
-            while let Some((_, request)) = connection.requests.pop_front_if(|(at_ms, _)| *at_ms <= now_ms) {
+            while connection.requests.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+                && let Some((_, request)) = connection.requests.pop_front()
+            {
                 machine.trace(|| format!("receives {request:?}"));
                 let named = match &request {
                     ToMachine::Offer(offer) => of_file(&offer.candidate.update.file),
