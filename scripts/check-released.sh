@@ -9,11 +9,13 @@ copy=$CARGO_TARGET_DIR/without-released
 rm -rf "$copy"
 mkdir -p "$copy"
 tar --create --exclude=fixtures --exclude=fuzz .cargo Cargo.* dashboard demo docs packaging server shared web | tar -xC "$copy"
-cd "$copy"
-grep -rlE --include='*.rs' '^(mod released;|pub use crate::released::)' . |
-    xargs sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//g'
+grep -rlZE --include='*.rs' '^(mod released;|pub use crate::released::)' "$copy" |
+    xargs -0 sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//g'
 # With another version, Cargo shares the dependencies but never mistakes these builds for the checkout's.
-sed -i -E 's/^(version = "[0-9.]+)"/\1-without-released"/' Cargo.toml
+sed -i -E 's/^(version = "[0-9.]+)"/\1-without-released"/' "$copy/Cargo.toml"
+
+# Cargo runs in the checkout, because rustup chooses the toolchain by the working directory.
+check() { cargo check --quiet --offline --manifest-path "$copy/Cargo.toml" "$@"; }
 # The second package gives the dependencies the features that clippy has checked them with.
-cargo check --quiet --offline -p server -p grapevine-test-features --bin grapevine
-cargo check --quiet --offline -p web --target wasm32-unknown-unknown --profile wasm-release
+check -p server -p grapevine-test-features --bin grapevine
+check -p web --target wasm32-unknown-unknown --profile wasm-release
