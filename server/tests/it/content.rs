@@ -213,6 +213,34 @@ async fn running_peer_refetches_removed_blob() {
     eventually("the manifest is rebuilt", async || manifest.exists()).await;
 }
 
+/// Otherwise the manifest would stay for ever if a new version arrived before the blob was downloaded again.
+#[tokio::test(flavor = "multi_thread")]
+async fn manifest_does_not_outlast_its_lost_blob() {
+    for is_lost_while_stopped in [false, true] {
+        let mut fleet = Fleet::open(0, &[]);
+        let mut peer = Node::join(&[fleet.origin_port().await], &[]);
+        let bytes = random_bytes(12, 2 * MIB);
+        let file = fleet.upload("a", &bytes).await;
+        peer.wait_for_file(&file, &bytes);
+        let manifest = peer.dir().join("contents/manifests").join(&file.content_hash);
+        assert!(manifest.exists());
+
+        fleet.server.stop();
+        if is_lost_while_stopped {
+            peer.stop();
+        }
+        fs::remove_file(peer.blob_path(&file)).unwrap();
+        if is_lost_while_stopped {
+            peer.restart();
+        }
+        eventually("the manifest is deleted", async || !manifest.exists()).await;
+
+        fleet.server.restart();
+        peer.wait_for_blob(&file, &bytes);
+        assert!(manifest.exists());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn holders_are_listed_and_serve_downloads() {
     let fleet = Fleet::open(1, &["--content", "*.txt"]);

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::{Polling, eventually};
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanner;
 use shared::content::sharing::chunks;
@@ -115,8 +116,20 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
     eventually("the peer has freed the space", async || stored_bytes(peer.dir()) <= largest * 3 / 2).await;
     workspace.run("rm site");
     wait_for_space(0).await;
-    let is_empty = async || stored_bytes(peer.dir()) == 0 && files_in(&workspace.path(".live.blobs")).is_empty();
-    eventually("the peer has deleted the blob", is_empty).await;
+    wait_until_deleted(&peer, &workspace).await;
+}
+
+async fn wait_until_deleted(peer: &Node, workspace: &Workspace) {
+    let polling = Polling::start();
+    loop {
+        let stored = files_in(&peer.dir().join("contents")).into_values().filter(|(_, bytes)| *bytes > 0);
+        let left: Vec<_> = stored.chain(files_in(&workspace.path(".live.blobs")).into_values()).collect();
+        if left.is_empty() {
+            return;
+        }
+        assert!(polling.has_time(), "the peer has not deleted {left:#?}");
+        polling.pause().await;
+    }
 }
 
 /// Returns the response of `GET /chunks` for a manifest that was built from the whole content.

@@ -387,16 +387,29 @@ impl BlobDir {
             }
         }
         directory::remove_unfinished(&self.dir);
+        Ok((self.retain_blobs(&contents)?, previous_versions))
+    }
+
+    /// Deletes all other blobs, and every manifest without a blob. Returns the number of blobs deleted.
+    fn retain_blobs(&self, wanted: &BTreeSet<ContentHash>) -> io::Result<u64> {
+        let mut kept = BTreeSet::new();
         let mut removed = 0;
         for content in hashes_in(&self.dir).map_err(io::Error::other)? {
             let content = content.map_err(io::Error::other)?;
-            if !contents.contains(&content) {
-                manifests::remove(&self.dir, content);
+            if wanted.contains(&content) {
+                kept.insert(content);
+            } else {
                 directory::remove_blob(&self.dir, content)?;
                 removed += 1;
             }
         }
-        Ok((removed, previous_versions))
+
+        // The directory is absent until a blob has several chunks.
+        let cache = self.dir.join(manifests::MANIFESTS_DIR);
+        for orphan in hashes_in(&cache).into_iter().flatten().flatten().filter(|content| !kept.contains(content)) {
+            manifests::remove(&self.dir, orphan);
+        }
+        Ok(removed)
     }
 
     /// Records the previous versions to retain during a download. Not synced, since losing the list only deletes them

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::directory;
 use grapevine_storage::blobs::damage::Inode;
+use grapevine_storage::blobs::manifests;
 use shared::ids::ManifestHash;
 use tracing::warn;
 
@@ -75,9 +76,13 @@ impl Actor {
 
     /// Withdraws a stored blob from other peers and from status, and downloads it again.
     pub(super) fn download_again(&mut self, name: ManifestHash, problem: &str) {
-        self.withdraw(name);
+        let lost = self.withdraw(name);
         // The store reports and repairs the origin peer's blobs. It also deletes them before the tombstone arrives.
         if self.policy.follow != Follow::Origin {
+            // The commit saves the manifest again. If a new version cancels the download, nothing else would delete it.
+            if let Some(lost) = lost {
+                manifests::remove(&self.inventory.blob_dir.dir(), lost.content);
+            }
             let reason =
                 format!("the copy in {} {problem}; downloading it again", self.inventory.blob_dir.dir().display());
             self.report_stalled(self.blobs.purposes(name), &Stalled { cause: Cause::Lost, reason });
