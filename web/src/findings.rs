@@ -29,7 +29,7 @@ pub(crate) struct Findings {
     pub(crate) receivers: RwSignal<Option<ReceiverCondition>>,
     /// What the map shows of the name that is chosen in the Live view.
     pub(crate) overlay: RwSignal<Overlay>,
-    /// What each machine runs, for the peer list.
+    /// The live releases of each machine, for the peer list.
     pub(crate) running: RwSignal<SmallMap<PeerId, String>>,
 }
 

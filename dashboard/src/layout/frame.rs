@@ -16,7 +16,7 @@ const WIDE_STEP: f64 = 54.0;
 /// Space before the centre of the first component, and the amount by which the server is wider than a component.
 const PIPELINE_PADDING: f64 = 18.0;
 
-/// What has to fit. It leaves out the states of the peers, which must not move anything.
+/// The contents that the map must fit. This leaves out the states of the peers, which must not move anything.
 #[derive(Clone, Copy)]
 pub(super) struct Contents {
     pub(super) components: u32,

@@ -1,4 +1,4 @@
-//! What a reader of the map relies on: even spacing, stable places and labels that are clear of everything.
+//! Tests that the map is readable: even spacing, stable places and labels that are clear of everything.
 
 use std::collections::BTreeSet;
 

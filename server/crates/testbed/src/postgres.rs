@@ -217,9 +217,12 @@ fn server_user() -> u32 {
 }
 
 pub(crate) fn as_server_user(name: &str) -> Vec<String> {
+    if !geteuid().is_root() {
+        return vec![program(name)];
+    }
     let id = server_user();
     let prefix = ["setpriv".to_owned(), format!("--reuid={id}"), format!("--regid={id}"), "--clear-groups".to_owned()];
-    prefix.into_iter().filter(|_| geteuid().is_root()).chain([program(name)]).collect()
+    prefix.into_iter().chain([program(name)]).collect()
 }
 
 pub(crate) fn write_private(path: &Path, text: &str) {

@@ -1,4 +1,4 @@
-//! What a test needs from the machine: other programs, root, namespaces and devices.
+//! The prerequisites of tests: other programs, root, namespaces and devices.
 //!
 //! A test that lacks one fails, so it can never pass without running. Outside CI, `make test` counts that failure as a
 //! skipped test; see `scripts/test-run.sh`.

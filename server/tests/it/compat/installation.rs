@@ -109,14 +109,13 @@ impl Installation {
         Server { process, url, http, tokens: self.expected["tokens"].clone() }
     }
 
-    /// Starts the server and the deploying peer, and makes client commands act as alice.
     pub(super) async fn serve_and_deploy(&mut self) -> (Server, Process) {
         let server = self.serve();
         let peer = self.deploy(&server).await;
         (server, peer)
     }
 
-    /// Like [`Self::serve_and_deploy`], for a server that is running.
+    /// Starts the deploying peer, and makes client commands act as alice.
     pub(super) async fn deploy(&mut self, server: &Server) -> Process {
         self.set("GRAPEVINE_URL", &server.url);
         self.set("GRAPEVINE_TOKEN", server.tokens["admin"].as_str().unwrap());

@@ -1,4 +1,4 @@
-//! What a wait says while it lasts: a rollout's progress, and the machines that are absent.
+//! The messages printed during a wait: a rollout's progress, and the machines that are absent.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
