@@ -96,7 +96,7 @@ impl Machine {
         let path = format!("{}:{}:/usr/sbin", self.path("target/debug").display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("bash");
         bash.arg("-c").current_dir(self.0.path()).env("PATH", path).env("HOME", self.0.path());
-        bash.env("ROOT", root()).env("CARGO", env!("CARGO")).env_remove("MAKEFLAGS");
+        bash.env("ROOT", root()).env("CARGO", env!("CARGO")).env_remove("MAKEFLAGS").env_remove("CARGO_TARGET_DIR");
         bash
     }
 
