@@ -440,14 +440,21 @@ async fn broker_alarm_is_reported_while_active() {
     let mut publisher = broker.publisher().await.unwrap();
     rabbit.ctl(&["set_vm_memory_high_watermark", "0"]).await;
     publisher.send(vec![message()]).await.unwrap();
+    let (cleared, has_cleared) = tokio::sync::oneshot::channel();
     let settling = async {
         let outcomes = publisher.settled().await.unwrap();
         assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
+        // The confirm can overtake the end of the alarm, so keep polling the idle publisher, as the relay does.
+        tokio::select! {
+            outcomes = publisher.settled() => panic!("unexpected {outcomes:?}"),
+            result = has_cleared => result.unwrap(),
+        }
     };
     let watching = async {
         monitor.wait_for_condition(Condition::BrokerAlarm, &["low on memory"]).await;
         rabbit.ctl(&["set_vm_memory_high_watermark", "0.4"]).await;
         monitor.wait_until_cleared(Condition::BrokerAlarm).await;
+        cleared.send(()).unwrap();
     };
     timeout(2 * TIMEOUT, async { tokio::join!(settling, watching) })
         .await
