@@ -21,7 +21,7 @@ trap 'rm -rf "$work"' EXIT
 # The limits in the file are for two cores.
 scaled_config() {
     local cores line
-    cores=$(nproc)
+    cores=$(nproc 2>/dev/null || echo 2)
     cores=$((cores < MAX_CORES ? cores : MAX_CORES))
     while IFS= read -r line; do
         if [[ $line =~ ^(.*-threads\ =\ )([0-9]+)(.*)$ ]]; then
