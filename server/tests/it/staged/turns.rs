@@ -157,9 +157,17 @@ async fn trial_of_a_fix_does_not_let_other_machines_revert() {
     web.push("schema", "", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     web.workspace.write("migrated", "");
+
+    // The first machine to ask gets the first turn. That must be the canary, which will also try the fix.
+    web.workspace.run("machines hold web-2");
+    web.machines[1].process().wait_for_log("is held");
     web.workspace.run("rollout abort site");
+    web.wait_for_pages(&["good", "schema"]).await;
+    web.workspace.run("machines unhold web-2");
+    web.wait_for_waiting(&fleet, 1).await;
     web.workspace.expect(1, "status site --wait 1m");
     assert_eq!(web.pages(), ["good", "schema"]);
+
     web.workspace.run("policy site --stages 1,pause");
     web.push("schema fixed", "", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
