@@ -29,4 +29,4 @@ say "checking with $("$RUSTC" --version)"
 # Nothing is linked, so optimising the C libraries would be wasted.
 CFLAGS=-O0 counted "server" cargo check --locked --workspace --exclude web --all-targets --keep-going
 counted "dashboard" cargo check --locked --package web --target "$WASM"
-counted "bundler" cargo check --locked --manifest-path scripts/pack/Cargo.toml
+RUSTC_WRAPPER=$PWD/scripts/bundler-rustc.sh counted "bundler" cargo check --locked --manifest-path scripts/pack/Cargo.toml

@@ -71,7 +71,7 @@ compile() {
 tool() {
     local features=()
     [ "$PROFILE" = wasm-release ] || features=(--no-default-features)
-    counted "bundler" \
+    RUSTC_WRAPPER=$PWD/scripts/bundler-rustc.sh counted "bundler" \
         cargo build --locked --profile "$TOOL_PROFILE" --manifest-path scripts/pack/Cargo.toml \
         --target-dir "$TARGET_DIR/pack" "${features[@]}"
 }
