@@ -175,7 +175,7 @@ pub enum Command {
     Promote(Promote),
     /// Publish the content of an earlier version as a new version.
     #[command(
-        after_help = "Under a policy, machines take turns, without stages or a soak. Exit statuses are those of `push`.\n\n\
+        after_help = "Under a policy, machines take turns without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7"
     )]
     Rollback(Rollback),

@@ -23,7 +23,7 @@ pub(crate) mod service;
 
 use crate::args::system_users::{group_id, user_id};
 
-const KEYS: &str = "name, path, labels, after, check, reload, health, drain, undrain, canary, timeout, shared, \
+const KEYS: &str = "name, path, labels, after, check, reload, health, ready, drain, undrain, canary, timeout, shared, \
                     hard-links, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 const AS_LIST: &str = r#"write the command as a list, such as ["nginx", "-t"]"#;
@@ -64,6 +64,7 @@ struct Reader<'a> {
 struct Commands {
     reload: Option<Program>,
     health: Option<HealthCheck>,
+    ready: Option<HealthCheck>,
     drain: Option<Program>,
     undrain: Option<Program>,
     is_canary: bool,
@@ -175,6 +176,7 @@ impl<'a> Reader<'a> {
         Ok(Commands {
             reload: field(table, "reload", |value| self.command(value))?,
             health: field(table, "health", |value| self.health(value))?,
+            ready: field(table, "ready", |value| self.health(value))?,
             drain: field(table, "drain", |value| self.command(value))?,
             undrain: field(table, "undrain", |value| self.command(value))?,
             is_canary: field(table, "canary", canary)?.unwrap_or(false),
@@ -200,13 +202,14 @@ impl<'a> Reader<'a> {
         };
         refuse_rest(&table, keys)?;
         let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
-        let Commands { reload, health, drain, undrain, is_canary, timeout } = commands;
+        let Commands { reload, health, ready, drain, undrain, is_canary, timeout } = commands;
         let deployment = Deployment { name, path, check, reload, timeout, attributes };
         let source = self.fleet.map_or(Source::Local, |fleet| Source::Fleet(fleet.file.to_owned()));
         Ok(Target {
             shared,
             has_hard_links,
             health,
+            ready,
             drain,
             undrain,
             is_canary,

@@ -36,6 +36,7 @@ mod fleet;
 mod fleet_api;
 mod fleet_configuration;
 mod full_disk;
+mod gate;
 mod gossip;
 mod graph_accuracy;
 mod hints;

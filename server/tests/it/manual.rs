@@ -200,7 +200,7 @@ async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
 #[tokio::test]
 async fn fleet_examples_check_and_forget_a_machine() {
     let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-    let [status, .., list, forget] = examples::<15>("docs/ROLLOUTS.md", &[]);
+    let [status, .., list, forget] = examples::<16>("docs/ROLLOUTS.md", &[]);
     let _server = machine.serve(api, local);
     let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
     let peer = machine.start(&peer, "[Status] reporting");

@@ -33,6 +33,7 @@ use crate::confidential::only_readers_get_a_name_through_its_whole_life;
 use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::fleet_configuration::published::configuration_is_pushed_staged_and_rolled_back;
+use crate::gate::limit_holds_while_a_host_is_killed;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::services::names_of_a_service_share_one_limit;
 use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
@@ -306,6 +307,13 @@ async fn turns_survive_the_loss_of_a_host() {
     let storage = Storage::new();
     let [mut a, b] = storage.two_hosts(&[]);
     other_host_keeps_the_turns(&mut a, &b).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn balancer_keeps_its_machines_through_the_loss_of_a_host() {
+    let storage = Storage::new();
+    let [mut a, b] = storage.two_hosts(&[]);
+    limit_holds_while_a_host_is_killed(&mut a, &b).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

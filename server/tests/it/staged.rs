@@ -60,8 +60,7 @@ impl Web {
         Self { shared, ..Self::without_machines(fleet, "") }.populate(fleet, count, timeout, policy).await
     }
 
-    /// Like [`Self::start`]. The machines check the health of a live release every second instead of every 10, and wait
-    /// for a turn only until they have not heard from a server for 6 to 12 seconds.
+    /// Like [`Self::start`]. The machines check the health of a live release every second instead of every 10.
     async fn start_with_short_timers(fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
         let variables = vec![timers_divided_by(10)];
         Self { variables, ..Self::without_machines(fleet, "") }.populate(fleet, count, timeout, policy).await

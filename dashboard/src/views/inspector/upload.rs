@@ -77,6 +77,7 @@ mod tests {
                 from: None,
                 hops: Some(3),
                 skipped: None,
+                wait: None,
             }
         };
         let machines = machines.iter().map(machine).collect();

@@ -5,6 +5,7 @@ use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause}
 use grapevine_control::wire::deploy_report::waiting_for;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, StagesOut, State, Trial};
+use grapevine_control::wire::wait::WaitReason;
 use grapevine_fleet::{Audience, LegacyProbes};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::format::printable;
@@ -13,7 +14,7 @@ use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 use crate::AppState;
 
 pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
-    let Audience { machines, unstaged, reverting, reverting_to, is_reverting, halt, held } =
+    let Audience { machines, unstaged, reverting, reverting_to, is_reverting, halt, blocked, held } =
         state.swarm.fleet().audience(rollout);
     let states = state.swarm.fleet().trial_states(rollout);
     let names = |wanted: ReleaseState| -> Vec<_> {
@@ -26,6 +27,8 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
     let misconfigured = rollout.trials.iter().find(|(id, _)| is_misconfigured(*id)).map(|(_, it)| it.name.clone());
     let (state, reason) = rollout.summary();
     let update = &rollout.candidate.update;
+    // The rollout has failed, and no further machine will revert until an operator acts.
+    let is_stuck = rollout.is_undone() && blocked.as_ref().is_some_and(|wait| wait.reason >= WaitReason::Offline);
     StagesOut {
         started_at: clock::rfc3339(rollout.candidate.rollout),
         state,
@@ -44,9 +47,10 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         misconfigured,
         reverting,
         reverting_to: reverting_to.into_iter().map(|version| version.0).collect(),
-        settled: halt.is_some() || !(rollout.is_active() || is_reverting),
+        settled: halt.is_some() || is_stuck || !(rollout.is_active() || is_reverting),
         halted: halt.as_ref().map(|halt| halt.message.clone()),
         halt,
+        blocked,
         held,
         unstaged,
     }
@@ -114,6 +118,7 @@ fn row(
         None => (RolloutState::Pending, "waiting for the promotion"),
     };
     DeliveryMachine {
+        wait: None,
         state,
         detail: printable(detail),
         error,

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use grapevine_base::hint::Hint;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause, UNKNOWN_NAME};
 use grapevine_control::wire::halt::Halt;
+use grapevine_control::wire::wait::{WAITING, Wait};
 use shared::format::{counted, printable};
 use shared::wire::fleet::RolloutState;
 
@@ -96,7 +97,10 @@ fn detail(machine: &DeliveryMachine, delivery: &DeliveryOut) -> String {
             describe_halt(halt, &delivery.owner_id, &delivery.filename)
         }
         (_, Some(SkipCause::UnknownName)) => format!("{UNKNOWN_NAME}; see {}", Hint::client("machines")),
-        _ => machine.detail.clone(),
+        _ => machine
+            .wait
+            .as_ref()
+            .map_or_else(|| machine.detail.clone(), |it| format!("{WAITING}: {}", describe_wait(it))),
     };
     match (machine.current_version, machine.state) {
         (None, _) | (_, RolloutState::Done | RolloutState::Skipped) => detail,
@@ -109,6 +113,10 @@ fn detail(machine: &DeliveryMachine, delivery: &DeliveryOut) -> String {
 
 pub(crate) fn describe_halt(halt: &Halt, owner: &str, name: &str) -> String {
     halt.describe(Hint::for_name("rollback", owner, name), Hint::client("machines hold").operand(&halt.machine))
+}
+
+pub(crate) fn describe_wait(wait: &Wait) -> String {
+    wait.describe(|command, machine| Hint::client(command).operand(machine))
 }
 
 fn timed_detail(machine: &DeliveryMachine) -> String {

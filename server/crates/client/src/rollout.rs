@@ -81,6 +81,7 @@ fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
     // Servers up to Grapevine 0.5.0 send only the sentence.
     let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name)).or(stages.halted.clone());
+    let halted = halted.or_else(|| stages.blocked.as_ref().map(report::describe_wait));
     let halted = halted.map(|reason| format!("; {reason}")).unwrap_or_default();
     Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), listed(names))))
 }
@@ -100,7 +101,8 @@ pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
         },
         (trying, _) => format!("; trying {}", listed(trying)),
     };
-    let counts = format!("passed on {healthy} of {}{failed}{trying}", counted(*machines as u64, "machine"));
+    let blocked = stages.blocked.as_ref().map(|wait| format!("; {}", report::describe_wait(wait))).unwrap_or_default();
+    let counts = format!("passed on {healthy} of {}{failed}{trying}{blocked}", counted(*machines as u64, "machine"));
     let state = match stages.state {
         StagesState::Running => format!("{position}: {counts}"),
         StagesState::Paused => {

@@ -5,6 +5,7 @@ mod notices;
 pub mod quorum;
 pub mod verdict;
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
@@ -143,7 +144,9 @@ impl<'a> Wait<'a> {
             warn!("ended the staged rollout; waiting for its machines to return to {}", stages.revert_targets());
             // Offline machines do not count against `--min`.
             let is_lenient = self.terms.min.is_some();
-            let is_over = |it: &StagesOut| has_reverted(it) || (it.settled && (is_lenient || it.halted.is_some()));
+            let is_over = |it: &StagesOut| {
+                has_reverted(it) || (it.settled && (is_lenient || it.halted.is_some() || it.blocked.is_some()))
+            };
             let next = |it: &StagesOut| if is_over(it) { Break(()) } else { Continue(MAX_POLL) };
             self.follow_stages((id, filename), stages, next).await?;
             if is_over(stages) {
@@ -249,17 +252,24 @@ impl<'a> Wait<'a> {
             }
         }
         let mut progress = self.terms.has_published.then(|| Progress::new("waiting"));
+        let mut reported = BTreeSet::new();
         let mut blocked_since = None;
         let mut earliest = Instant::now();
         while self.terms.verdict(delivery).is_err() && !delivery.superseded && !self.is_over() {
             let counts = &delivery.counts;
             debug!("waiting for {:?} v{}: {counts}", delivery.filename, delivery.version);
-            if self.terms.quorum().needs_offline(counts) {
-                let report = || self.absentees.report(delivery);
-                match &progress {
-                    Some(progress) => progress.suspend(report),
-                    None => report(),
+            let blocked = delivery.machines.iter().filter_map(|it| it.wait.as_ref()).filter(|it| it.is_blocked()).max();
+            let mut report = || {
+                if self.terms.quorum().needs_offline(counts) {
+                    self.absentees.report(delivery);
                 }
+                if let Some(wait) = blocked.filter(|wait| reported.insert((*wait).clone())) {
+                    warn!("{}", crate::report::describe_wait(wait));
+                }
+            };
+            match &progress {
+                Some(progress) => progress.suspend(report),
+                None => report(),
             }
             if let Some(progress) = &mut progress {
                 progress.set(counts.done.into(), counts.expected.into(), counts.to_string());

@@ -226,6 +226,7 @@ impl From<RolloutMachine> for DeliveryMachine {
             from,
             hops,
             skipped: None,
+            wait: None,
         }
     }
 }

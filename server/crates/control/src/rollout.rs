@@ -4,8 +4,8 @@
 //! version when its rollout is promoted.
 
 pub mod coordinator;
+pub mod gate;
 pub mod last_good;
 pub mod participant;
 pub mod services;
 mod trial;
-pub mod turns;

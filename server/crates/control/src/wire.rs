@@ -19,6 +19,8 @@ pub mod releases;
 pub mod rollout;
 pub mod roster;
 pub mod service;
+pub mod slot;
 pub mod status_message;
 pub mod trial;
 pub mod turn;
+pub mod wait;

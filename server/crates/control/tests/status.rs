@@ -10,6 +10,7 @@ use grapevine_control::wire::deploy_report::{Activity, Content, Definition, Depl
 use grapevine_control::wire::deploy_status::{Details, Disk, LiveRelease};
 use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
 use grapevine_control::wire::service::{Membership, Presence};
+use grapevine_control::wire::slot::{Cause, Change, Grant, Made, NameReport, Outage, Proof, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::{MAX_POLICY_BYTES, ToMachine, ToServer};
 use grapevine_control::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{Claim, HoldMark, Need, PolicyRecord, TurnOrder};
@@ -141,6 +142,16 @@ fn check_all<M: Message + PartialEq + Debug, Old: Message + Into<M>>(direction: 
     assert!(M::decode(&[128, 1, 2]).is_err());
 }
 
+const CHANGE: Change = Change { version: Version(2), cause: Cause::Undo(7), settings: Some(3) };
+
+fn service() -> ServiceReport {
+    let made = Some(Made { change: CHANGE, proof: Proof::Soaked });
+    let names =
+        vec![NameReport { wants: Some(CHANGE), after: vec![0], made, ..NameReport::new(info().deployments[0]) }];
+    let declared = vec!["shop".to_owned()];
+    ServiceReport { declared, names, slot: Some(4), request: Some(5), is_retry: true, outage: Some(Outage::Failed) }
+}
+
 #[test]
 fn corpus_has_every_message_to_a_server() {
     let live = vec![LiveRelease { file: "f".parse().unwrap(), version: Version::MAX }];
@@ -157,6 +168,7 @@ fn corpus_has_every_message_to_a_server() {
         failed_trial("late".to_owned()),
         ToServer::Deployment(unhealthy("down".to_owned())),
         ToServer::Abilities(Abilities::own(true)),
+        ToServer::Slots(SlotReport { serial: 9, services: vec![service()], unread: info().deployments }),
     ];
     check_all::<_, Report>("report", messages);
 }
@@ -164,6 +176,7 @@ fn corpus_has_every_message_to_a_server() {
 #[test]
 fn corpus_has_every_message_to_a_machine() {
     let FileReport { file, revision, phase, .. } = file(1, 4);
+    let ToMachine::Offer(admitted) = offer(upload().update) else { unreachable!() };
     let messages = vec![
         ToMachine::Welcome { server: PEER },
         ToMachine::Sync([(DigestKey::new(&file, revision), phase)].into_iter().collect()),
@@ -176,6 +189,9 @@ fn corpus_has_every_message_to_a_machine() {
         ToMachine::Hold(HoldMark { at_ms: 3, is_held: true }),
         ToMachine::Policy(info().deployments[0], policy("AA==".to_owned()).into()),
         ToMachine::Unsettled(info().deployments[0], true),
+        ToMachine::Grant(Grant { request: 5, serial: 9, names: info().deployments, soak_ms: Some(300) }),
+        ToMachine::Admission(admitted),
+        ToMachine::Settled(info().deployments[0], CHANGE),
     ];
     check_all::<_, ServerMessage>("server", messages);
 }

@@ -19,6 +19,7 @@ use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::directory;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::slot::ServiceReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_control::wire::turn::Need;
 use parking_lot::Mutex;
@@ -62,6 +63,8 @@ mod room;
 mod seeds;
 #[doc(hidden)] // internal
 pub mod sequence;
+#[doc(hidden)] // internal
+pub mod service_reports;
 #[doc(hidden)]
 pub mod shared_paths;
 mod shared_review;
@@ -170,6 +173,7 @@ impl Deployer {
             results: ExportResults::default(),
             tasks: tasks.clone(),
         });
+        deployer.statuses.lock().services.overtake(clock::now_ms());
         deployer.results.set_deployer(&deployer);
         if let Some(data_dir) = deployer.options.data_dir.clone() {
             tasks.spawn(
@@ -254,6 +258,7 @@ impl Deployer {
         }
         if self.has_caught_up.load(Ordering::Relaxed) && statuses.set_unknown(candidates.missing_names().collect()) {
             self.results.set_summary(statuses.summary());
+            statuses.unpublished().for_each(|index| candidates.wake(index));
         }
         self.review_dependencies(candidates, statuses);
     }
@@ -274,7 +279,10 @@ impl Deployer {
         if before.as_ref() == Some(&report) {
             return;
         }
-        if before.as_ref().is_some_and(|before| before.trial == report.trial) {
+        if before
+            .as_ref()
+            .is_some_and(|before| before.trial == report.trial && before.is_bystander == report.is_bystander)
+        {
             self.results.set_summary(statuses.summary());
         } else {
             self.publish(&statuses);
@@ -286,6 +294,16 @@ impl Deployer {
         let Some(Outcome { update, result, .. }) = report.outcome.filter(is_news) else { return };
         let Some(result) = result else { return self.results.publish_retry(&update, true) };
         self.publish_result(candidates.finish(index, &update, result));
+    }
+
+    /// Passes on the report of the service that has the deployment `index`.
+    fn report_service(&self, index: usize, report: ServiceReport) {
+        let mut statuses = self.statuses.lock();
+        let Some(indices) = statuses.sequences.iter().find(|it| it.contains(&index)).cloned() else { return };
+        if statuses.services.set(indices, report) {
+            statuses.review_services();
+            self.results.set_summary(statuses.summary());
+        }
     }
 
     fn publish_result(&self, outcome: Option<candidates::Outcome>) {
@@ -419,12 +437,21 @@ impl Requests for Deployer {
     fn obey(&self, request: ToMachine) {
         let now_ms = self.now_ms();
         match request {
-            ToMachine::Offer(offer) => self.change(|candidates| candidates.receive_offer(*offer, now_ms)),
+            ToMachine::Offer(offer) => self.change(|candidates| candidates.receive_offer(*offer, true, now_ms)),
+            ToMachine::Admission(offer) => self.change(|candidates| candidates.receive_offer(*offer, false, now_ms)),
+            ToMachine::Grant(grant) => {
+                self.candidates.lock().tell(&grant.names, |orders| orders.receive_grant(grant.clone()));
+                let mut statuses = self.statuses.lock();
+                if statuses.services.overtake(grant.serial) {
+                    self.results.set_summary(statuses.summary());
+                }
+            }
+            ToMachine::Settled(name, change) => self.candidates.lock().tell(&[name], |it| it.receive_settled(change)),
             ToMachine::End(end) => {
                 let reporter = self.statuses.lock().reporter(&end.file);
                 self.change(|candidates| candidates.receive_end(&end, reporter));
             }
-            ToMachine::Turn(order) => self.candidates.lock().receive_turn(order, now_ms),
+            ToMachine::Turn(order) => self.candidates.lock().tell(&[order.name], |it| it.receive(order, now_ms)),
             ToMachine::Hold(mark) => self.candidates.lock().receive_hold(mark),
             ToMachine::Policy(name, record) => self.candidates.lock().receive_policy(name, record),
             ToMachine::Unsettled(name, is_unsettled) => self.change(|it| it.receive_unsettled(name, is_unsettled)),

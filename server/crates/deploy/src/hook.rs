@@ -70,6 +70,7 @@ pub enum Step {
     Reload,
     Health,
     Undrain,
+    Ready,
     Stop,
 }
 
@@ -81,14 +82,21 @@ impl Step {
             Self::Undrain => "undrain",
             Self::Reload => "reload",
             Self::Health => "health",
+            Self::Ready => "ready",
             Self::Stop => "stop",
         }
+    }
+
+    /// Returns whether it only observes the service, and runs repeatedly.
+    fn is_probe(self) -> bool {
+        matches!(self, Self::Health | Self::Ready)
     }
 
     /// Returns what messages call a deployment's command, or an export hook.
     fn noun(step: Option<Self>) -> &'static str {
         match step {
             Some(Self::Health) => "health check",
+            Some(Self::Ready) => "readiness check",
             Some(step) => step.name(),
             None => "hook",
         }
@@ -154,7 +162,7 @@ impl Hook {
         let child = self.spawn(Some(step), command, details).await?;
         // An interrupted check has no use, whereas killing a reload may leave the service stopped.
         let grace = if step == Step::Reload { self.limit } else { Duration::ZERO };
-        let _marker = pid(&child).filter(|_| step != Step::Health).map(|pid| Marker::create(marker, pid, grace));
+        let _marker = pid(&child).filter(|_| !step.is_probe()).map(|pid| Marker::create(marker, pid, grace));
         self.supervise(Some(step), child, cancel).await
     }
 
@@ -180,7 +188,7 @@ impl Hook {
         let group = ProcessGroupGuard(pid(&child));
         let (mut stdout, mut stderr) =
             capture(&mut child).map_err(|error| format!("failed to capture the {noun}'s output: {error}"))?;
-        if step == Some(Step::Health) {
+        if step.is_some_and(Step::is_probe) {
             // It runs often, and may print a whole response.
             stdout.mute();
             stderr.mute();
@@ -214,6 +222,8 @@ impl Hook {
         cancel: impl Future,
     ) -> Result<ExitStatus, String> {
         let reason = tokio::select! {
+            // After the peer was suspended, the timeout of a command that has long succeeded is due too.
+            biased;
             status = child.wait() => {
                 group.0 = None;
                 return status.map_err(|error| format!("could not be awaited: {error}"));

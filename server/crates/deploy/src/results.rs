@@ -8,6 +8,7 @@ use grapevine_base::transfer_policy::Follow;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::LiveRelease;
+use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use parking_lot::Mutex;
 use shared::ids::{FileId, PeerId};
@@ -50,6 +51,7 @@ pub struct Summary {
     pub conditions: Vec<(ConditionCode, String)>,
     /// One for each name whose deployments have all been read.
     pub records: Vec<DeploymentReport>,
+    pub slots: Arc<SlotReport>,
 }
 
 #[derive(Debug, Default)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use grapevine_base::clock;
+use grapevine_base::hint::Hint;
 use grapevine_control::notify::{Finding, Service};
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause, UNKNOWN_NAME};
@@ -11,6 +12,7 @@ use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::service::Presence;
+use grapevine_control::wire::wait::{WAITING, Wait, WaitReason};
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
@@ -118,7 +120,7 @@ impl Delivery<'_> {
             record: if other.is_none() { self.record(machine) } else { None },
             is_unrecovered: self.key.and_then(|key| machine.unrecovered.get(&key)) == Some(&self.revision.version),
             is_held: deploys && machine.is_held(),
-            is_halted: self.halt.is_some(),
+            is_halted: self.halt.is_some() || self.wait(machine).is_some_and(|wait| wait.reason >= WaitReason::Failed),
             is_held_up: self.record(machine).is_some_and(|record| machine.is_held_up(record)),
             ..machine.facts()
         };
@@ -127,6 +129,10 @@ impl Delivery<'_> {
 
     pub(crate) fn is_deployed_by(&self, machine: &Machine) -> bool {
         self.key.is_some_and(|key| machine.info.deployments.contains(&key))
+    }
+
+    fn wait<'m>(&self, machine: &'m Machine) -> Option<&'m Wait> {
+        machine.wait(self.key?)
     }
 
     fn record<'m>(&self, machine: &'m Machine) -> Option<&'m DeploymentReport> {
@@ -204,6 +210,8 @@ impl Delivery<'_> {
             Some(progress) => Some(progress.held_bytes.min(self.size_bytes)),
             None => machine.is_online().then_some(0),
         };
+        let is_queued =
+            matches!(state, RolloutState::Pending | RolloutState::Fetching) && assessment.facts.is_waiting();
         DeliveryMachine {
             id,
             name: machine.name.clone(),
@@ -224,6 +232,7 @@ impl Delivery<'_> {
             from: arrival.from,
             hops: arrival.hops,
             skipped,
+            wait: if is_queued { self.wait(machine).cloned() } else { None },
         }
     }
 
@@ -254,7 +263,9 @@ impl Delivery<'_> {
                 format!("{MISCONFIGURED}; the list of machines has the cause")
             }
             RolloutState::Pending | RolloutState::Fetching if assessment.facts.is_waiting() => {
-                self.halt.as_ref().map_or("waiting for its turn", |halt| &halt.message).to_owned()
+                let describe = |wait: &Wait| wait.describe(|command, machine| Hint::client(command).operand(machine));
+                let queued = self.wait(machine).map(|wait| format!("{WAITING}: {}", describe(wait)));
+                self.halt.as_ref().map(|halt| halt.message.clone()).or(queued).unwrap_or_else(|| WAITING.to_owned())
             }
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {

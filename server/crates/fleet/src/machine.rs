@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::clock;
@@ -14,9 +15,11 @@ use grapevine_control::wire::deploy_status::Disk;
 use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::roster::StoredMachine;
+use grapevine_control::wire::slot::{Change, SlotReport};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{Order, Progress, RolloutId, progress_in};
 use grapevine_control::wire::turn::{Hold, HoldMark, HoldOut, TurnOrder};
+use grapevine_control::wire::wait::Wait;
 use roaring::RoaringBitmap;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId, Version};
@@ -66,6 +69,10 @@ pub(crate) struct Machine {
     /// The versions of each deployed file that the machine runs.
     pub(crate) live: BTreeMap<FileId, BTreeSet<Version>>,
     pub(crate) records: BTreeMap<NameKey, DeploymentReport>,
+    /// The latest report of its latest connection to this process. Peers up to Grapevine 0.5.0 send none.
+    pub(crate) slots: Option<Arc<SlotReport>>,
+    /// Why it gets no turn for each name.
+    pub(crate) waits: BTreeMap<NameKey, Arc<Wait>>,
     /// The names that have been announced as unhealthy, and have not passed since.
     pub(crate) unhealthy: BTreeSet<NameKey>,
     /// For each name, the last version that was unhealthy here and did not recover. It stays failed after the next change.
@@ -121,6 +128,9 @@ pub(crate) struct Trials {
     pub(crate) sent: BTreeMap<FileId, (RolloutId, Option<Order>)>,
     /// The latest order about each name's turns, the number of the claim at that time, and when it was sent.
     pub(crate) told: BTreeMap<NameKey, (TurnOrder, u64, Instant)>,
+    /// The latest requests that were granted, and changes that were declared settled.
+    pub(crate) told_grants: Vec<u64>,
+    pub(crate) told_settled: Vec<(NameKey, Change)>,
     pub(crate) told_unsettled: BTreeMap<NameKey, bool>,
     pub(crate) told_hold: HoldMark,
     /// The time of the latest policy record that was sent for each name.
@@ -169,6 +179,8 @@ impl Machine {
             files: FileStates::default(),
             live: BTreeMap::new(),
             records: BTreeMap::new(),
+            slots: None,
+            waits: BTreeMap::new(),
             unhealthy: BTreeSet::new(),
             unrecovered: BTreeMap::new(),
             hold: Hold::default(),

@@ -1,6 +1,6 @@
 //! Drives rollouts and turns: steps them with what machines report, and tells the machines what is committed. Internal.
 //!
-//! Hosts that share a database all do this. A step locks the file, so none needs to lead.
+//! Hosts that share a database all do this. A step is one transaction, so none needs to lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::hint::Hint;
-use grapevine_control::rollout::coordinator::{HEARTBEAT_MS, Observation, Observations};
-use grapevine_control::rollout::services::Services;
-use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::rollout::coordinator::HEARTBEAT_MS;
+use grapevine_control::rollout::gate::{self, Coordination, Findings, Ledger, View};
 use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, RolloutId};
-use grapevine_control::wire::turn::Turns;
+use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
@@ -30,10 +29,15 @@ use tracing::{debug, info, warn};
 
 use crate::Fleet;
 use crate::machine::Machine;
+use crate::rollout_driver::backend::{Backend, Server};
 use crate::roster::services::Declared;
 use crate::standing::Part;
 use crate::versions::key_of;
 
+pub(crate) mod backend;
+
+/// The row for the slots that machines may hold after a restore. No file has this ID.
+pub(crate) const RESTORED: &str = "candidate:";
 /// Longest pause between steps, which notices deadlines and the changes of other hosts.
 const TICK: Duration = Duration::from_millis(500);
 /// Beyond this, a host that was suspended or waited for its database counts as having been down.
@@ -49,12 +53,12 @@ pub struct Audience {
     /// Whether any of `reverting` is online.
     pub is_reverting: bool,
     pub halt: Option<Halt>,
+    pub blocked: Option<Wait>,
     pub held: Vec<String>,
 }
 
-struct Driver {
-    fleet: Fleet,
-    store: Store,
+pub(crate) struct Driver<B> {
+    backend: B,
     /// Since when this host has been able to step rollouts, and when it last showed that.
     awake_since: Instant,
     awake_at: Instant,
@@ -66,34 +70,22 @@ struct Driver {
     settings: BTreeSet<(FileId, Option<u64>)>,
 }
 
-/// The inputs that the steps of all files share.
-struct Round {
-    services: Services,
-    /// The name of each file that has a claim.
-    claimed: BTreeMap<FileId, NameKey>,
-    /// As the steps so far have left them.
-    turns: BTreeMap<FileId, Turns>,
-    latest: BTreeMap<FileId, Version>,
-}
-
 impl Fleet {
     /// Drives the rollouts in `store` until the fleet stops.
     #[doc(hidden)]
     pub fn drive_rollouts_in(&self, store: Store) {
-        let now = Instant::now();
-        let announced = BTreeMap::new();
-        self.spawn(
-            Driver {
-                fleet: self.clone(),
-                store,
-                awake_since: now,
-                awake_at: now,
-                pulse: None,
-                announced,
-                settings: BTreeSet::new(),
-            }
-            .run(),
-        );
+        self.spawn(Driver::new(Server { fleet: self.clone(), store }).run());
+    }
+
+    /// Counts every known machine as a holder until it reports, because a backup lacks the slots that were granted later.
+    ///
+    /// # Errors
+    /// Fails if the slots cannot be stored.
+    #[doc(hidden)] // internal
+    pub async fn presume_slots(&self, store: &Store) -> Result<(), StoreError> {
+        let slots = self.0.roster.lock().presumed_slots();
+        let Ok(row) = RESTORED.parse() else { return Ok(()) };
+        store.coordinate(row, |stored, _| stored.turns.slots = slots).await.map(drop)
     }
 
     /// Adopts the policies that machines remember and `store` lacks, as the next step would.
@@ -149,12 +141,13 @@ impl Fleet {
                 .collect(),
             is_reverting: deploying().filter(is_reverting).any(|(_, machine)| machine.is_online()),
             halt: if rollout.is_undone() { roster.halt(&update.file) } else { None },
+            blocked: roster.blockage(key, rollout.is_open()),
             held: roster.held(key, &update.file),
         }
     }
 }
 
-impl Driver {
+impl Driver<Server> {
     async fn run(mut self) {
         loop {
             let started = Instant::now();
@@ -166,8 +159,26 @@ impl Driver {
             });
             // Batches the reports of many machines.
             sleep(started.elapsed().min(TICK)).await;
-            let changed = self.fleet.0.rollouts_changed.notified();
-            if is_idle && self.store.shared_db().is_none() { changed.await } else { drop(timeout(TICK, changed).await) }
+            let changed = self.backend.fleet.0.rollouts_changed.notified();
+            if is_idle && self.backend.store.shared_db().is_none() {
+                changed.await;
+            } else {
+                drop(timeout(TICK, changed).await);
+            }
+        }
+    }
+}
+
+impl<B: Backend> Driver<B> {
+    pub(crate) fn new(backend: B) -> Self {
+        let now = Instant::now();
+        Self {
+            backend,
+            awake_since: now,
+            awake_at: now,
+            pulse: None,
+            announced: BTreeMap::new(),
+            settings: BTreeSet::new(),
         }
     }
 
@@ -186,120 +197,116 @@ impl Driver {
         {
             return Ok(pulse);
         }
-        let pulse = self.store.renew_pulse(self.awake_since.into_std()).await?;
+        let pulse = self.backend.renew_pulse(self.awake_since).await?;
         self.pulse = Some((pulse.clone(), Instant::now()));
         Ok(pulse)
     }
 
     /// Returns whether there is nothing to do until a machine reports or a rollout begins.
-    async fn step_all(&mut self) -> Result<bool, StoreError> {
+    pub(crate) async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
-        let mut unended = self.fleet.0.roster.lock().unended_trials();
-        let Agenda { mut files, unsettled, holds, policies, now_ms: read_ms } = self.store.agenda().await?;
+        let mut unended = self.backend.roster(|roster| roster.unended_trials());
+        let agenda = self.backend.agenda().await?;
         let read_at = Instant::now();
-        let newer = self.fleet.0.roster.lock().exchange_policies(&policies);
-        if self.store.recover_policies(newer).await? {
+        let newer = self.backend.roster(|roster| roster.exchange_policies(&agenda.records));
+        if self.backend.recover_policies(newer).await? {
             return Ok(false);
         }
-        let settings = unsettled.iter().filter(|(_, it)| **it).map(|(file, _)| (file.clone(), None));
-        let settings = settings.chain(policies.values().map(|it| (it.file.clone(), Some(it.at_ms)))).collect();
-        let known = std::mem::replace(&mut self.settings, settings);
-        let (services, claimed) = self.fleet.update(|roster| {
-            known.symmetric_difference(&self.settings).for_each(|(file, _)| roster.announce_progress(file));
-            for (machine, hold) in holds {
-                roster.set_hold(machine, hold);
-            }
-            let services = roster.services(&files);
-            roster.announce_policies(&services);
-            roster.announce_unsettled(&unsettled);
-            (services, roster.claimed_files())
-        });
-        let reported: BTreeSet<_> = unended.keys().map(|(file, _)| file).chain(claimed.keys()).collect();
-        files.retain(|file, it| it.rollout.is_some() || !it.turns.holders.is_empty() || reported.contains(file));
-        let is_idle = files.is_empty() && reported.is_empty();
+        self.announce_settings(&agenda);
+
+        let Agenda { files, policies, now_ms: read_ms, .. } = agenda;
+        let active: BTreeSet<_> =
+            files.iter().filter(|(_, it)| it.rollout.is_some()).map(|(file, _)| file.clone()).collect();
         self.serve_candidates(&files);
-        let latest =
-            self.store.latest_versions(&files.keys().chain(claimed.keys()).cloned().collect::<Vec<_>>()).await?;
-        // Machines also ask about the names of other servers in the overlay.
-        for file in claimed.keys().filter(|file| latest.contains_key(file)) {
-            files.entry(file.clone()).or_default();
-        }
-        let turns = files.iter().map(|(file, coordination)| (file.clone(), coordination.turns.clone())).collect();
-        let mut round = Round { services, claimed, turns, latest };
-        let mut ended: BTreeSet<_> = self.announced.keys().cloned().collect();
-        for (file, coordination) in files {
-            let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
-            ended.retain(|it| *it != file || coordination.rollout.is_none());
-            let (open, withheld) = self.drive(&file, coordination, &mut round, now_ms).await?;
-            for ((_, rollout), machines) in unended.range_mut((file.clone(), 0)..=(file, RolloutId::MAX)) {
-                machines.retain(|machine| open != Some(*rollout) && !withheld.contains(machine));
+        files.values().filter_map(|stored| stored.rollout.as_ref()).for_each(|rollout| self.announce(rollout));
+        let pulse = if active.is_empty() { Pulse::default() } else { self.beat().await? };
+        let claimed = self.backend.roster(|roster| roster.claimed_files());
+        let in_trial: BTreeSet<_> = unended.keys().map(|(file, _)| file).collect();
+        let reported = in_trial.iter().copied().chain(claimed.keys()).collect();
+        let ledger = self.complete(files, &reported, &in_trial).await?;
+        let is_idle = ledger.is_empty() && reported.is_empty();
+
+        // The policies and the requests come from one reading of the roster. A request that had arrived in between could
+        // be for a service whose policy the earlier reading lacks.
+        let view = self.backend.roster(|roster| {
+            let services = roster.services(&policies);
+            let view = if is_idle {
+                View { services, ..View::default() }
+            } else {
+                roster.gate_view(&ledger, &claimed, services, &pulse)
+            };
+            roster.announce_policies(&view.services, |name| view.files.contains_key(&name));
+            view
+        });
+        let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
+        let (ledger, (findings, now_ms)) = self.step(ledger, view, now_ms).await?;
+        self.backend.roster(|roster| roster.answer(&ledger, findings));
+
+        for (file, rollout) in ledger.iter().filter_map(|(file, stored)| Some((file, stored.rollout.as_ref()?))) {
+            let withheld = key_of(&rollout.candidate.update)
+                .map(|name| self.backend.roster(|it| it.withheld(name)))
+                .unwrap_or_default();
+            if active.contains(file) || rollout.is_open() {
+                self.backend.roster(|roster| roster.send_offers(rollout, &withheld, now_ms));
+                self.announce(rollout);
+            }
+            for ((_, id), machines) in unended.range_mut((file.clone(), 0)..=(file.clone(), RolloutId::MAX)) {
+                let is_open = rollout.is_open() && *id == rollout.candidate.rollout;
+                machines.retain(|machine| !is_open && !withheld.contains(machine));
             }
         }
-        unended.retain(|_, machines| !machines.is_empty());
-        for file in ended {
-            match self.store.staged_rollout(file.clone()).await? {
+
+        for file in self.announced.keys().filter(|file| !active.contains(*file)).cloned().collect::<Vec<_>>() {
+            match self.backend.rollout(file.clone()).await? {
                 Some(stored) => self.announce(&stored),
                 None => self.announce_end(&file),
             }
-            self.announced.remove(&file);
+            self.announced.retain(|other, known| *other != file || known.is_open());
         }
-        for ((file, rollout), machines) in unended {
+        for ((file, rollout), machines) in unended.into_iter().filter(|(_, machines)| !machines.is_empty()) {
             self.end_trials(file, rollout, machines).await?;
         }
         Ok(is_idle)
     }
 
-    /// Steps one file, and tells its machines the result. Returns its open rollout, and the peers of release 0.3.0 that
-    /// must hear nothing before their turn.
-    async fn drive(
-        &mut self,
-        file: &FileId,
-        mut coordination: Coordination,
-        round: &mut Round,
-        now_ms: u64,
-    ) -> Result<(Option<RolloutId>, BTreeSet<PeerId>), StoreError> {
-        let is_active = coordination.rollout.is_some();
-        let pulse = if let Some(rollout) = &coordination.rollout {
-            self.announce(rollout);
-            self.beat().await?
-        } else {
-            coordination.rollout = self.store.staged_rollout(file.clone()).await?;
-            Pulse::default()
-        };
-        let of_rollout = match &coordination.rollout {
-            Some(rollout) if is_active => key_of(&rollout.candidate.update),
-            Some(_) | None => None,
-        };
-        let key = of_rollout.or_else(|| self.fleet.0.roster.lock().key_of_file(file));
-        let key = key.or(round.claimed.get(file).copied());
-        let trials = coordination.rollout.iter().flat_map(|rollout| rollout.trials.keys());
-        let known = trials.chain(coordination.turns.holders.keys());
-        let seen = key.map(|key| self.fleet.0.roster.lock().observations(key, file, &round.services, known));
-        let observations = Arc::new(Observations { pulse, ..seen.unwrap_or_default() });
-        let siblings =
-            key.map(|key| self.fleet.0.roster.lock().sibling_files(key, &round.services)).unwrap_or_default();
-        coordination.sibling_turns = siblings.iter().filter_map(|file| round.turns.get(file).cloned()).collect();
-        let latest = round.latest.get(file).copied();
-        let (stepped, now_ms) = self.step(file, siblings, coordination, latest, &observations, now_ms).await?;
-        round.turns.insert(file.clone(), stepped.turns.clone());
-        let turns = stepped.pace(&observations).map(|_| &stepped.turns);
-        let is_withheld = |(id, seen): &(&PeerId, &Observation)| {
-            seen.claim.is_none() && turns.is_some() && stepped.is_waiting(id, seen)
-        };
-        let withheld = observations.online.iter().filter(is_withheld).map(|(id, _)| *id).collect();
-        self.fleet.0.roster.lock().answer_claims(file, turns, &observations);
-        if let Some(rollout) = stepped.rollout.as_ref().filter(|rollout| is_active || rollout.is_open()) {
-            self.fleet.0.roster.lock().send_offers(rollout, &withheld, now_ms);
-            self.announce(rollout);
-        }
-        Ok((stepped.rollout.filter(Rollout::is_open).map(|rollout| rollout.candidate.rollout), withheld))
+    /// Passes on the holds and the names that have a rollout, and tells the dashboards about changed policies.
+    fn announce_settings(&mut self, Agenda { unsettled, holds, records, .. }: &Agenda) {
+        let settings = unsettled.iter().filter(|(_, it)| **it).map(|(file, _)| (file.clone(), None));
+        let settings = settings.chain(records.values().map(|it| (it.file.clone(), Some(it.at_ms)))).collect();
+        let known = std::mem::replace(&mut self.settings, settings);
+        self.backend.roster(|roster| {
+            known.symmetric_difference(&self.settings).for_each(|(file, _)| roster.announce_progress(file));
+            for (machine, hold) in holds {
+                roster.set_hold(*machine, hold.clone());
+            }
+            roster.announce_unsettled(unsettled);
+        });
     }
 
-    fn serve_candidates(&self, files: &BTreeMap<FileId, Coordination>) {
+    /// Selects the files that need a step, and adds their latest versions, and the inactive rollouts of those `in_trial`.
+    async fn complete(
+        &self,
+        mut files: Ledger,
+        reported: &BTreeSet<&FileId>,
+        in_trial: &BTreeSet<&FileId>,
+    ) -> Result<Ledger, StoreError> {
+        files.retain(|file, it| it.rollout.is_some() || !it.turns.slots.is_empty() || reported.contains(file));
+        let wanted: Vec<_> = files.keys().chain(reported.iter().copied()).cloned().collect();
+        // Machines also ask about the names of other servers in the overlay, which have no version here.
+        for (file, latest) in self.backend.latest_versions(&wanted).await? {
+            let stored = files.entry(file.clone()).or_default();
+            stored.latest = Some(latest);
+            if stored.rollout.is_none() && in_trial.contains(&file) {
+                stored.rollout = self.backend.rollout(file).await?;
+            }
+        }
+        Ok(files)
+    }
+
+    fn serve_candidates(&self, files: &Ledger) {
         let active = files.values().filter_map(|coordination| coordination.rollout.as_ref());
-        let open = active.filter(|it| it.is_open() && self.fleet.0.roster.lock().knows_base(it));
-        let candidates: Vec<_> = open.map(|rollout| Arc::new(rollout.candidate.update.clone())).collect();
-        self.fleet.0.candidates.send_if_modified(|known| std::mem::replace(known, candidates) != *known);
+        let open = active.filter(|it| it.is_open() && self.backend.roster(|roster| roster.knows_base(it)));
+        self.backend.serve(open.map(|rollout| Arc::new(rollout.candidate.update.clone())).collect());
     }
 
     /// Publishes an event if a rollout has changed, whichever host or request changed it.
@@ -316,7 +323,7 @@ impl Driver {
             _ => rollout.event(),
         };
         self.announced.insert(file.clone(), rollout.clone());
-        self.fleet.update(|roster| roster.hub().emit_release(file.clone(), *version, event));
+        self.backend.roster(|roster| roster.hub().emit_release(file.clone(), *version, event));
     }
 
     /// Ends a rollout whose row has been replaced or deleted.
@@ -329,55 +336,49 @@ impl Driver {
 
     /// Tells `machines`, which report about a rollout that is not open, to leave it.
     async fn end_trials(&self, file: FileId, rollout: RolloutId, machines: Vec<PeerId>) -> Result<(), StoreError> {
-        let Self { fleet, store, .. } = self;
+        let backend = &self.backend;
         // Machines also report the rollouts of other servers in the overlay.
-        let Some(latest) = store.latest_versions(std::slice::from_ref(&file)).await?.remove(&file) else {
-            fleet.0.roster.lock().ignore_trials(&file, rollout, &machines);
+        let Some(latest) = backend.latest_versions(std::slice::from_ref(&file)).await?.remove(&file) else {
+            backend.roster(|roster| roster.ignore_trials(&file, rollout, &machines));
             return Ok(());
         };
-        let stored = store.staged_rollout(file.clone()).await?.filter(|stored| stored.candidate.rollout == rollout);
+
+        let stored = backend.rollout(file.clone()).await?.filter(|stored| stored.candidate.rollout == rollout);
         if stored.as_ref().is_some_and(|stored| stored.is_undone() && !stored.is_active()) {
             let returned = machines.clone();
-            let hear =
-                move |it: &mut Coordination, now_ms| it.rollout.iter_mut().for_each(|it| it.hear(&returned, now_ms));
-            store.coordinate(file.clone(), Vec::new(), hear).await?;
+            let key = file.clone();
+            let hear = move |ledger: &mut Ledger, now_ms| {
+                ledger.entry(key).or_default().rollout.iter_mut().for_each(|it| it.hear(&returned, now_ms));
+            };
+            backend.change([file.clone()].into(), hear).await?;
         }
+
         // Without a row, as after a restore, the machines return to what the catalogue has.
         let has_moved_on = stored.is_some_and(|stored| !stored.is_undone() && latest > stored.candidate.base);
-        let mut roster = fleet.0.roster.lock();
-        for machine in machines {
-            roster
-                .send_trial_request(machine, ToMachine::End(RolloutEnd { file: file.clone(), rollout, has_moved_on }));
-        }
+        let end = ToMachine::End(RolloutEnd { file, rollout, has_moved_on });
+        backend.roster(|roster| machines.into_iter().for_each(|id| roster.send_trial_request(id, end.clone())));
         Ok(())
     }
 
-    /// Commits a step unless it would change nothing. Returns what is stored, and the database's time.
-    async fn step(
-        &self,
-        file: &FileId,
-        siblings: Vec<FileId>,
-        known: Coordination,
-        latest: Option<Version>,
-        observations: &Arc<Observations>,
-        now_ms: u64,
-    ) -> Result<(Coordination, u64), StoreError> {
+    /// Commits a step unless it would change nothing. Returns what is stored, the findings and the database's time.
+    async fn step(&self, known: Ledger, view: View, now_ms: u64) -> Result<(Ledger, (Findings, u64)), StoreError> {
         let mut tried = known.clone();
-        tried.step(observations, now_ms);
-        // The store ends an open rollout whose base is no longer the latest version.
-        let has_base = known.rollout.as_ref().is_none_or(|it| !it.is_open() || latest == Some(it.candidate.base));
-        if has_base && tried == known {
-            return Ok((known, now_ms));
+        tried.values_mut().for_each(Coordination::end_stale_rollout);
+        let findings = gate::step(&mut tried, &view, now_ms);
+        if tried == known {
+            return Ok((known, (findings, now_ms)));
         }
-        let observations = Arc::clone(observations);
-        let step = move |stored: &mut Coordination, now_ms| stored.step(&observations, now_ms);
-        let (stepped, now_ms) = self.store.coordinate(file.clone(), siblings, step).await?;
-        if let Some(rollout) =
-            stepped.rollout.as_ref().filter(|it| known.rollout.is_some_and(|was| was.state != it.state))
-        {
-            log_state(rollout);
+
+        let step = move |stored: &mut Ledger, now_ms| (gate::step(stored, &view, now_ms), now_ms);
+        let (stepped, result) = self.backend.change(known.keys().cloned().collect(), step).await?;
+        for (file, before) in known.into_iter().filter_map(|(file, it)| Some((file, it.rollout?))) {
+            stepped
+                .get(&file)
+                .and_then(|it| it.rollout.as_ref())
+                .filter(|it| it.state != before.state)
+                .inspect(|it| log_state(it));
         }
-        Ok((stepped, now_ms))
+        Ok((stepped, result))
     }
 }
 

@@ -3,6 +3,7 @@
 mod deployments;
 mod discovery;
 mod findings;
+mod gate_view;
 mod last_reports;
 mod publishing;
 mod records;
@@ -28,6 +29,7 @@ use grapevine_base::names::name_key;
 use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::metadata::FileRecord;
 use prometheus_client::metrics::histogram::Histogram;
 use roaring::RoaringBitmap;
@@ -39,7 +41,7 @@ use shared::wire::event::Event;
 use shared::wire::fleet::RolloutCounts;
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{Rejections, Revision};
+use shared::wire::status::{NameKey, Rejections, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
@@ -82,6 +84,8 @@ pub(crate) struct Roster {
     /// Machines whose standings are out of date.
     stale: BTreeSet<PeerId>,
     unrecorded: Unrecorded,
+    /// Why the rollout of each name begins no further trial.
+    stalled: BTreeMap<NameKey, Arc<Wait>>,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
     done_seconds: Histogram,
@@ -108,6 +112,7 @@ impl Roster {
             followed: VecDeque::new(),
             unsaved: BTreeSet::new(),
             unrecorded: Unrecorded::default(),
+            stalled: BTreeMap::new(),
             origin_rejections: None,
             done_seconds: Histogram::new(summary::DONE_BUCKETS),
             names_changed: true,

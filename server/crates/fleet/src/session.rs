@@ -67,7 +67,11 @@ impl Session {
     pub fn handle(&self, message: ToServer) -> Result<Option<Digests>, Refusal> {
         match message {
             ToServer::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, message),
-            ToServer::Join { .. } | ToServer::Trial(_) | ToServer::Deployment(_) | ToServer::Goodbye => {
+            ToServer::Join { .. }
+            | ToServer::Trial(_)
+            | ToServer::Deployment(_)
+            | ToServer::Slots(_)
+            | ToServer::Goodbye => {
                 self.fleet.update(|roster| roster.report(self.ticket, message)).inspect(|_| self.fleet.wake_rollouts())
             }
             message => self.fleet.update(|roster| roster.report(self.ticket, message)),
@@ -78,6 +82,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.fleet.update(|roster| roster.disconnect(self.ticket, MachineState::Offline));
+        self.fleet.wake_rollouts();
     }
 }
 

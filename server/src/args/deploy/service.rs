@@ -12,7 +12,8 @@ use super::{
     tolerate,
 };
 
-const KEYS: &str = "name, labels, reload, health, drain, undrain, stop, policy, canary, timeout, removed and deploy";
+const KEYS: &str =
+    "name, labels, reload, health, ready, drain, undrain, stop, policy, canary, timeout, removed and deploy";
 const DEPLOYMENT_KEYS: &str =
     "name, path, after, check, reload, shared, hard-links, owner, group and mode; the others belong to the service";
 const POLICY_KEYS: &str = "stages, max-parallel, max-failures, soak and one-zone-at-a-time";
@@ -58,7 +59,8 @@ fn read(mut table: Table, reader: Reader<'_>) -> Result<Vec<Target>, String> {
     let name = field(&mut table, "name", name)?;
     let commands = reader.commands(&mut table)?;
     let stop = field(&mut table, "stop", |value| reader.command(value))?;
-    let policy = field(&mut table, "policy", policy)?.or_else(|| commands.health.is_some().then(Policy::of_service));
+    let has_check = commands.health.is_some() || commands.ready.is_some();
+    let policy = field(&mut table, "policy", policy)?.or_else(|| has_check.then(Policy::of_service));
     let is_removed = field(&mut table, "removed", boolean)?.unwrap_or(false);
     refuse_rest(&table, KEYS)?;
     let name = name.ok_or("a service needs a name")?;

@@ -40,10 +40,6 @@ async fn open(installation: &mut Installation) -> (Server, Process) {
 
 /// Checks that the pending policy, the hold and the turn each apply until an operator acts.
 async fn resume(installation: &Installation, server: &Server) {
-    // A new server grants no turn for 10 seconds while `web-3` may reconnect, which would hide the loss of the stored
-    // turn. It does not wait for a held machine.
-    installation.run("machines hold web-3");
-
     let push = server.request("alice", Method::PUT, "/names/web/next").body("version 1\n");
     let pushed: Value = push.send().await.unwrap().json().await.unwrap();
     let policy = server.json("alice", &format!("/files/{}/policy", pushed["id"].as_str().unwrap())).await;
@@ -60,6 +56,12 @@ async fn resume(installation: &Installation, server: &Server) {
     };
     eventually("web-2 waits for its turn", is_waiting).await;
 
+    // For its first 10 seconds, a server waits for `web-3` to reconnect, which would hide the loss of the stored turn.
+    let is_blocked = async || {
+        let blocked = serde_json::json!({ "reason": "offline", "machines": ["web-3"] });
+        elements(&server.json("alice", "/releases").await).any(|release| release["stages"]["blocked"] == blocked)
+    };
+    eventually("the turn of web-3 blocks the revert", is_blocked).await;
     assert_eq!(installation.read("hooks.log"), "");
     assert_eq!(installation.read("srv/site/index.html"), "candidate\n");
     installation.run("machines forget web-3");
@@ -67,7 +69,7 @@ async fn resume(installation: &Installation, server: &Server) {
     eventually("web-1 has reverted", async || installation.hooks().len() >= REVERT.len()).await;
     assert_eq!(installation.hooks(), REVERT);
     assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
-    // If it stopped before it had reported the end of its turn, that would last until its deadline.
+    // If it stopped before it had reported the end of its turn, that would last until it returned.
     installation.run("status alice/app.conf --wait 1m");
     assert!(held.terminate().success());
 }

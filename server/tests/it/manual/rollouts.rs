@@ -14,7 +14,7 @@ use crate::manual::{Machine, examples, replace_ports, root};
 async fn rollout_examples_promote_abort_and_bypass() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
-    let [_status, promote, config, start, control, undo, bypass, hold, _, _, _, _, _, _list, _forget] =
+    let [_status, promote, config, start, control, undo, bypass, hold, _, _, _, _, _, _, _list, _forget] =
         examples("docs/ROLLOUTS.md", &[]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));
@@ -73,8 +73,9 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
     require(&["prometheus", "promtool"]);
     let machine = Machine::new();
     let [api, local, _origin, app, front, prometheus] = free_ports();
-    let ports = [(8080, app), (9090, prometheus)];
-    let [_, _, _, _, _, _, _, _, drain, approve, query, logs, migrate, _, _] = examples("docs/ROLLOUTS.md", &ports);
+    let ports = [(8080, app), (8081, front), (9090, prometheus)];
+    let [_, _, _, _, _, _, _, _, drain, ready, approve, query, logs, migrate, _, _] =
+        examples("docs/ROLLOUTS.md", &ports);
     let dir = machine.path("").display().to_string();
     let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
     let location = page.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
@@ -96,7 +97,7 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
         machine.start(&command, "[Status] reporting")
     };
 
-    let peer = start_peer(&format!("{}{query}", drain.replace("/srv/site/", &dir)));
+    let peer = start_peer(&format!("{}{ready}{query}", drain.replace("/srv/site/", &dir)));
     machine.run("grapevine status web/site --wait 1m && grapevine policy web/site --stages 1,pause --soak 0");
     machine.run("echo two >site/page && grapevine push ./site --name web/site");
     machine.run("until (grapevine status web/site || true) | grep paused; do sleep 0.1; done");

@@ -195,3 +195,18 @@ pub(crate) async fn other_host_finishes_the_rollout(first: &mut Fleet, second: &
     assert!(status.starts_with("site v2: 2 of 2 machines done"), "{status}");
     assert_eq!(web.take_reloads(), ["web-1 new", "web-2 new"]);
 }
+
+#[tokio::test]
+async fn canary_that_restarts_without_a_server_reverts_at_its_deadline() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    let mut web = Web::start(&fleet, 2, "2s", "--soak 5s").await;
+    web.push("new", "", 0);
+    let is_soaking = async || web.workspace.read("web-1/.live.releases/state.json").contains("duration_ms");
+    eventually("the canary soaks", is_soaking).await;
+
+    fleet.server.kill();
+    web.machines[0].kill();
+    web.machines[0].restart();
+    web.machines[0].process().wait_for_log("no server confirmed its trial in time");
+    web.wait_for_pages(&["good"; 2]).await;
+}

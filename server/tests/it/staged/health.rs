@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
 
 use crate::staged::{Web, linger};
@@ -70,4 +71,41 @@ async fn workers_of_a_failed_candidate_do_not_make_the_restored_release_unhealth
     web.workspace.run("status site --version 1 --wait 1m");
     linger().await;
     assert_eq!(machine.process().count("is unhealthy"), 0);
+}
+
+#[tokio::test]
+async fn service_that_is_late_after_a_reboot_raises_no_alarm() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut web = Web::start(&fleet, 1, "1m", "").await;
+    web.machines[0].stop();
+    web.workspace.write("sick-web-1", "");
+    web.machines[0].restart();
+    web.machines[0].process().wait_for_log("reporting to server");
+    linger().await;
+
+    fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
+    web.workspace.run("status site --wait 1m");
+    assert_eq!(web.machines[0].process().count("is unhealthy"), 0);
+}
+
+#[tokio::test]
+async fn hanging_check_of_one_table_does_not_affect_another_with_the_same_reload() {
+    let fleet = Fleet::cluster(0, &[]);
+    let web = Web::without_machines(&fleet, "");
+    let table = |name: &str| {
+        let hang = web.workspace.path(&format!("hang-{name}")).display().to_string();
+        Deployment::new(&format!("alice/{name}"), web.workspace.path("srv").join(name))
+            .with("reload", ["true"])
+            .shell("health", &format!("while [ -e {hang} ]; do sleep 0.1; done"))
+            .with("timeout", "1h")
+    };
+    let machine = fleet.new_machine("web-1").variables([timers_divided_by(10)]);
+    let _machine = machine.deploy(&table("blog")).deploy(&table("site")).start().await;
+    web.workspace.run("push site --name blog --wait 1m");
+
+    web.workspace.write("hang-blog", "");
+    let is_overdue = async || !web.workspace.command("status blog").output().unwrap().status.success();
+    eventually("the check is overdue", is_overdue).await;
+    web.workspace.run("status site");
+    web.push("new", " --wait 1m", 0);
 }

@@ -8,7 +8,6 @@ use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
@@ -81,25 +80,19 @@ pub(crate) async fn other_host_keeps_the_turns(first: &mut Fleet, second: &Fleet
 }
 
 #[tokio::test]
-async fn unhealthy_machine_does_not_wait_for_a_turn() {
+async fn unhealthy_machine_waits_for_a_turn_and_gets_the_next() {
     let fleet = Fleet::cluster(0, &[]);
-    // These machines still wait for 20 seconds or more, which is twice the interval of the server's reminders.
-    let web = Web { variables: vec![short_timers()], ..Web::without_machines(&fleet, "") };
-    let web = web.populate(&fleet, 3, "1m", "--soak 0").await;
+    let web = Web::start_with_short_timers(&fleet, 3, "1m", "--soak 0").await;
     web.stall_rollback(&fleet, 2).await;
-    let waiting = web.pages().iter().position(|page| page == "worse").unwrap();
-    web.workspace.write(&format!("sick-web-{}", waiting + 1), "");
-    eventually("the unhealthy machine rolls back", async || web.pages()[waiting] == "new").await;
-    assert_eq!(web.count_pages("worse"), 1);
-}
+    let last = web.pages().iter().rposition(|page| page == "worse").unwrap();
+    web.workspace.write(&format!("sick-web-{}", last + 1), "");
+    web.machines[last].process().wait_for_log("is unhealthy");
+    linger().await;
+    assert_eq!(web.count_pages("worse"), 2);
 
-#[tokio::test]
-async fn machines_that_wait_proceed_without_a_server() {
-    let mut fleet = Fleet::cluster(0, &[]);
-    let web = Web::start_with_short_timers(&fleet, 2, "1m", "--soak 0").await;
-    web.stall_rollback(&fleet, 1).await;
-    fleet.server.kill();
-    web.wait_for_pages(&["new"; 2]).await;
+    fs::remove_file(web.workspace.path("hold")).unwrap();
+    eventually("the unhealthy machine rolls back", async || web.pages()[last] == "new").await;
+    assert_eq!(web.count_pages("worse"), 1);
 }
 
 #[tokio::test]

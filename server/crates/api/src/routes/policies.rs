@@ -9,7 +9,7 @@ use axum::http::header::IF_NONE_MATCH;
 use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse as _;
 use grapevine_base::clock;
-use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::rollout::gate::Coordination;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::rollout::{Rollout, StagesOut};
 use grapevine_storage::accounts::SignedIn;
@@ -282,12 +282,12 @@ pub(crate) async fn control(
             Action::Abort => rollout.abort(&format!("{actor} aborted it")),
         }
         if now && rollout.keeps_candidate() {
-            turns.set_urgent(true, now_ms);
+            turns.set_urgent(true, Some(rollout.candidate.rollout), now_ms);
         }
     };
     let store = state.store.clone();
     let id = file.id.clone();
-    let (changed, _) = run_to_completion(&state, async move { store.coordinate(id, Vec::new(), change).await }).await?;
+    let changed = run_to_completion(&state, async move { store.coordinate(id, change).await }).await?;
     let rollout = changed.rollout.ok_or_else(not_open)?;
     if !was_meant(&rollout) {
         return Err(publishing::changed());

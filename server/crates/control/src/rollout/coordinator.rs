@@ -1,27 +1,24 @@
 //! The server's side of a rollout. Any host may step it, so all its state is stored and times are the database's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use shared::format::{printable, truncated};
 use shared::ids::PeerId;
 use shared::wire::release_event::ReleaseEvent;
-use shared::wire::status::NameKey;
 use shared::wire::zone::Zone;
 
-use crate::rollout::services::Pace;
 pub use crate::rollout::trial::Absence;
 use crate::wire::policy::Policy;
 use crate::wire::rollout::{Pause, Pulse, Rollout, StagesState, State, Trial, TrialState};
 use crate::wire::status_message::ToMachine;
 use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd, RolloutId, progress_in};
-use crate::wire::turn::Claim;
 
 /// How often a server renews the [`Pulse`] while any rollout is active.
 pub const HEARTBEAT_MS: u64 = 2000;
 /// A longer gap in the pulse means that no server was running.
 pub const OUTAGE_MS: u64 = 6000;
 /// For a machine whose budget is not on record: four commands with the default timeout.
-pub(super) const ASSUMED_BUDGET_MS: u64 = 240_000;
+const ASSUMED_BUDGET_MS: u64 = 240_000;
 const MAX_REASON_BYTES: usize = 2048;
 
 /// One host's view of the machines that deploy the name.
@@ -33,20 +30,7 @@ pub struct Observations {
     pub online: BTreeMap<PeerId, Observation>,
     /// Those that take no part for now. An excused one can also be in `online`.
     pub away: BTreeMap<PeerId, Absence>,
-    /// The latest claim of each machine that has stopped between two changes, or no longer deploys the name. It has no use for
-    /// a turn up to that number. A later one was granted by a host with newer reports.
-    pub last_claims: BTreeMap<PeerId, u64>,
-    /// Whether the latest version may have failed in a machine's turn. No further turn is then granted.
-    pub is_halted: bool,
     pub pulse: Pulse,
-    /// The policy that applies if the file has none: that of the name's services.
-    pub default_policy: Option<Policy>,
-    /// The other names of those services.
-    pub siblings: BTreeSet<NameKey>,
-    /// The strictest limit among them.
-    pub sibling_pace: Option<Pace>,
-    /// The machines that wait for a turn to change one of those names. They go before further trials.
-    pub sibling_claims: BTreeSet<PeerId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,21 +40,30 @@ pub struct Observation {
     pub zone: Option<Zone>,
     /// Its latest report about a rollout of the file.
     pub trial: Option<(RolloutId, Progress)>,
-    /// `None` for a peer of release 0.3.0.
-    pub claim: Option<Claim>,
     /// The rollout whose candidate is live and healthy there, if any.
     pub passes: Option<RolloutId>,
-    /// Whether it has yet to follow the latest push, rollback or abort, which is all that `--now` covers.
-    pub is_behind: bool,
-    /// Whether it is applying a fleet configuration that has failed on another machine, or has been replaced.
-    pub is_halted: bool,
+    pub condition: Condition,
+    pub course: Course,
+    /// Whether the name is a fleet configuration that the machine's services are still applying.
+    pub is_applying: bool,
 }
 
-/// The machines whose turns count against the limits, with their zones.
-pub(super) struct Busy {
-    /// Omits the trials of the rollout that is being stepped.
-    pub(super) own: BTreeMap<PeerId, Option<Zone>>,
-    pub(super) siblings: BTreeMap<PeerId, Option<Zone>>,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    Passing,
+    Unknown,
+    /// Lasts until the next pass, also through a restart of the service.
+    Failing,
+}
+
+/// How far a machine has got with the name's latest version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Course {
+    Behind,
+    /// It waits for another name.
+    Deferred,
+    /// It has a result, which may be a failure.
+    Tried,
 }
 
 impl Observations {
@@ -79,7 +72,7 @@ impl Observations {
         self.online.keys().filter(|id| !self.away.contains_key(id)).count()
     }
 
-    fn progress(&self, machine: &PeerId, rollout: RolloutId) -> Option<&Progress> {
+    pub(super) fn progress(&self, machine: &PeerId, rollout: RolloutId) -> Option<&Progress> {
         let (known, progress) = self.online.get(machine)?.trial.as_ref()?;
         progress_in(rollout, *known, progress)
     }
@@ -130,11 +123,10 @@ impl Rollout {
         self.is_open() || (self.is_undone() && self.trials.values().any(is_reverting))
     }
 
-    /// Applies the observations and hands out grants. Returns whether the rollout has changed, which the mere passing
-    /// of time does not cause.
-    pub(super) fn step(&mut self, observations: &Observations, busy: &Busy, now_ms: u64) -> bool {
+    /// Applies the observations. The mere passing of time changes nothing.
+    pub(super) fn step(&mut self, observations: &Observations, now_ms: u64) {
         if !self.is_active() {
-            return false;
+            return;
         }
         let now_ms = now_ms.max(self.stepped_ms);
         let before = self.clone();
@@ -155,19 +147,17 @@ impl Rollout {
             self.trials.values_mut().for_each(|trial| trial.expire(now_ms));
             self.note_stages();
             self.abort_on_failures(observations.serving());
-            self.advance(observations, busy, now_ms);
-            self.note_stages();
+            self.advance(observations, now_ms);
         }
         let is_newly_gone = |trial: &Trial| trial.is_present(before.stepped_ms) && !trial.is_present(now_ms);
         if *self == idle && !had_outage && !before.trials.values().any(is_newly_gone) {
             *self = before;
-            return false;
+            return;
         }
         let states = |rollout: &Self| rollout.trials.values().map(|trial| trial.state.clone()).collect::<Vec<_>>();
         if (self.stage, &self.state, states(self)) != (before.stage, &before.state, states(&before)) {
             self.progressed_ms = now_ms;
         }
-        true
     }
 
     fn observe(&mut self, observations: &Observations, now_ms: u64) {
@@ -184,7 +174,7 @@ impl Rollout {
                 continue;
             }
             if let Some(absence) =
-                observations.away.get(id).filter(|it| **it != Absence::Halting || !trial.holds_slot())
+                observations.away.get(id).filter(|it| **it != Absence::Halting || !trial.is_in_progress())
             {
                 trial.leave(*absence);
                 trial.is_heard = false;
@@ -222,9 +212,13 @@ impl Rollout {
             if let Some(progress) = progress {
                 trial.observe(progress, is_open);
             }
-            if matches!(trial.state, TrialState::Trying(_)) && observation.passes == Some(self.candidate.rollout) {
-                trial.soaking_ms.get_or_insert(now_ms);
-                if is_open {
+            if matches!(trial.state, TrialState::Trying(_)) {
+                let passes = observation.passes == Some(self.candidate.rollout);
+                if passes {
+                    trial.soaking_ms.get_or_insert(now_ms);
+                }
+                // Its soak has begun again, or its services wait for their slots.
+                if is_open && (passes || observation.is_applying) {
                     trial.renew(self.policy.soak_ms, now_ms);
                 }
             }
@@ -259,11 +253,16 @@ impl Rollout {
         }
     }
 
-    fn advance(&mut self, observations: &Observations, busy: &Busy, now_ms: u64) {
-        let is_in_doubt = |(id, trial): (&PeerId, &Trial)| {
+    /// Returns the confirmed machines that have no recent pass.
+    pub(super) fn in_doubt(&self, observations: &Observations) -> Vec<PeerId> {
+        let is_in_doubt = |(id, trial): &(&PeerId, &Trial)| {
             trial.is_confirmed() && !trial.is_passing(observations.progress(id, self.candidate.rollout))
         };
-        if self.trials.iter().any(is_in_doubt) {
+        self.trials.iter().filter(is_in_doubt).map(|(id, _)| *id).collect()
+    }
+
+    fn advance(&mut self, observations: &Observations, now_ms: u64) {
+        if !self.in_doubt(observations).is_empty() {
             return;
         }
         while self.state == State::Running {
@@ -271,60 +270,65 @@ impl Rollout {
             let Some(target) = stage.covers(observations.deploying.max(self.trials.len())) else {
                 return self.state = State::Paused(Pause::Stage);
             };
-            self.grant(target, observations, busy, now_ms);
             let confirmed = self.count(Trial::is_confirmed);
             let is_awaited = |trial: &Trial| trial.is_waiting() && trial.is_present(now_ms);
             let is_complete = confirmed >= target || self.count(is_awaited) == 0;
-            if confirmed == 0 || !is_complete || self.count(Trial::holds_slot) > 0 {
+            if confirmed == 0 || !is_complete || self.count(Trial::is_in_progress) > 0 {
                 return;
             }
             self.stage += 1;
         }
     }
 
-    /// Starts trials until `target` machines have one.
-    fn grant(&mut self, target: usize, observations: &Observations, busy: &Busy, now_ms: u64) {
-        let rollout = self.candidate.rollout;
-        let started = self.count(|trial| matches!(trial.state, TrialState::Trying(_)) || trial.is_confirmed());
-        let in_trial = self.trials.iter().filter(|(_, trial)| trial.holds_slot()).map(|(id, trial)| (id, &trial.zone));
-        let disturbed: BTreeMap<_, _> = in_trial.chain(&busy.own).chain(&busy.siblings).collect();
-        let own = Pace::of(&self.policy, observations.serving());
-        let Pace { parallel, is_by_zone } = observations.sibling_pace.map_or(own, |pace| pace.strictest(own));
-        let queued = observations.sibling_claims.iter().filter(|id| !disturbed.contains_key(id)).count();
-        let mut slots = parallel.saturating_sub(disturbed.len() + queued);
-        let is_within_limit = disturbed.len() <= parallel;
-        let mut wanted = target.saturating_sub(started).min(parallel.saturating_sub(self.count(Trial::holds_slot)));
-        let is_ready_in_turn = |id| self.trials.get(id).is_some_and(|trial| trial.state == TrialState::Ready);
-        if wanted == 0 || (slots == 0 && !busy.own.keys().any(is_ready_in_turn)) {
-            return;
-        }
-        let mut zones: BTreeSet<_> = disturbed.into_values().cloned().collect();
-        let waiting = self.trials.iter_mut().filter(|(_, trial)| trial.is_waiting() && trial.is_present(now_ms));
-        let mut waiting: Vec<_> = waiting.collect();
-        waiting.sort_by_cached_key(|(id, trial)| rank(rollout, is_by_zone, id, trial));
-        let is_ready = |id: &PeerId, trial: &Trial| {
+    /// Returns how many more trials the current stage and the rollout's own limit allow.
+    pub(super) fn vacancies(&self, observations: &Observations) -> usize {
+        let total = observations.deploying.max(self.trials.len());
+        let target = self.policy.stages.get(self.stage).and_then(|stage| stage.covers(total)).unwrap_or(0);
+        let trying = self.count(|trial| matches!(trial.state, TrialState::Trying(_)));
+        let free = self.policy.parallel(observations.serving()).saturating_sub(trying);
+        target.saturating_sub(trying + self.count(Trial::is_confirmed)).min(free)
+    }
+
+    /// Returns the machines that could begin a trial now.
+    pub(super) fn ready(&self, observations: &Observations, now_ms: u64) -> Vec<PeerId> {
+        let is_ready = |(id, trial): &(&PeerId, &Trial)| {
             // A machine that has restarted prepares again.
-            let progress = observations.progress(id, rollout);
+            let progress = observations.progress(id, self.candidate.rollout);
             trial.state == TrialState::Ready
+                && trial.is_present(now_ms)
                 && matches!(progress, Some(Progress::Ready { .. } | Progress::Failed(_)))
-                && !busy.siblings.contains_key(id)
-                && observations.online.get(id).is_some_and(|observation| !observation.is_halted)
         };
+        self.trials.iter().filter(is_ready).map(|(id, _)| *id).collect()
+    }
+
+    /// Orders the `ready` machines: unhealthy ones, then canaries, then the rest.
+    pub(super) fn queue(&self, ready: &[PeerId], observations: &Observations, now_ms: u64) -> Vec<PeerId> {
+        let is_by_zone = self.policy.one_zone_at_a_time;
+        let is_failing = |id| observations.online.get(id).is_some_and(|it| it.condition == Condition::Failing);
         // The rest of one zone must not overtake another zone's canary.
-        let is_canary_late = waiting.iter().any(|(id, trial)| trial.is_canary && (is_by_zone || !is_ready(id, trial)));
-        let ready =
-            waiting.into_iter().filter(|(id, trial)| is_ready(id, trial) && (trial.is_canary || !is_canary_late));
-        // A machine whose turn has not ended, as when its restored release hangs, has its trial in that turn.
-        for (id, trial) in ready {
-            let has_turn = is_within_limit && busy.own.contains_key(id);
-            let is_in_zone = !is_by_zone || zones.iter().all(|zone| *zone == trial.zone);
-            if wanted > 0 && is_in_zone && (has_turn || slots > 0) {
-                zones.insert(trial.zone.clone());
-                wanted -= 1;
-                slots -= usize::from(!has_turn);
-                trial.grant(self.policy.soak_ms, now_ms);
-            }
-        }
+        let mut canaries =
+            self.trials.iter().filter(|(_, it)| it.is_canary && it.is_waiting() && it.is_present(now_ms));
+        let is_canary_late = canaries.any(|(id, _)| is_by_zone || !ready.contains(id));
+
+        let mut queue: Vec<_> = ready.iter().filter_map(|id| self.trials.get_key_value(id)).collect();
+        queue.retain(|(id, trial)| !is_canary_late || trial.is_canary || is_failing(*id));
+        queue.sort_by_cached_key(|(id, trial)| (!is_failing(*id), rank(self.candidate.rollout, is_by_zone, id, trial)));
+        queue.into_iter().map(|(id, _)| *id).collect()
+    }
+
+    /// Begins a machine's trial, and returns the number of the attempt.
+    pub(super) fn admit(&mut self, machine: &PeerId, has_slot: bool, now_ms: u64) -> u32 {
+        let Some(trial) = self.trials.get_mut(machine) else { return 0 };
+        trial.grant(self.policy.soak_ms, now_ms);
+        // A machine that has recovered meanwhile declines, and gets another attempt.
+        trial.is_slotless = !has_slot;
+        trial.is_excused = !has_slot;
+        let attempt = trial.attempt;
+
+        self.stepped_ms = self.stepped_ms.max(now_ms);
+        self.progressed_ms = self.stepped_ms;
+        self.note_stages();
+        attempt
     }
 
     fn count(&self, matches: impl Fn(&Trial) -> bool) -> usize {
@@ -417,7 +421,9 @@ impl Rollout {
             TrialState::Failed { .. } | TrialState::Reverted => return Some(end()),
         };
         let candidate = self.candidate.clone();
-        Some(ToMachine::Offer(Box::new(Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms })))
+        let offer = Box::new(Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms });
+        let lacks_slot = trial.is_slotless && trial.is_in_progress();
+        Some(if lacks_slot { ToMachine::Admission(offer) } else { ToMachine::Offer(offer) })
     }
 }
 

@@ -1,7 +1,9 @@
 //! A machine's side of a rollout: what its servers allow. Requests may be repeated, and arrive in any order.
 
 use shared::ids::{FileId, Version};
+use shared::wire::status::MAX_ITEMS;
 
+use crate::wire::slot::{self, Change};
 use crate::wire::trial::{Candidate, Offer, Order, RolloutEnd, RolloutId};
 use crate::wire::turn::{HoldMark, TurnOrder};
 
@@ -9,11 +11,15 @@ use crate::wire::turn::{HoldMark, TurnOrder};
 const REPLACED_GRACE_MS: u64 = 10_000;
 
 /// The turn orders and the hold that a machine has received for one name.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Orders {
     pub latest: Option<TurnOrder>,
-    /// The greatest claim that has been granted.
+    /// The greatest claim that a server up to Grapevine 0.5.0 has granted.
     pub granted: u64,
+    /// The latest grants, oldest first. Each service that has the name gets its own.
+    pub grants: Vec<slot::Grant>,
+    /// The latest changes that have reached every online machine.
+    pub settled: Vec<Change>,
     pub heard_ms: u64,
     pub hold: HoldMark,
     /// Whether every known server is too old to grant a turn.
@@ -22,8 +28,25 @@ pub struct Orders {
 
 impl Orders {
     pub fn receive(&mut self, order: TurnOrder, now_ms: u64) {
-        *self = Self { latest: Some(order), granted: self.granted.max(order.granted), heard_ms: now_ms, ..*self };
+        self.latest = Some(order);
+        self.granted = self.granted.max(order.granted);
+        self.heard_ms = now_ms;
     }
+
+    pub fn receive_grant(&mut self, grant: slot::Grant) {
+        remember(&mut self.grants, grant);
+    }
+
+    pub fn receive_settled(&mut self, change: Change) {
+        remember(&mut self.settled, change);
+    }
+}
+
+/// Appends `item` to a list that keeps the latest distinct ones.
+pub fn remember<T: PartialEq>(list: &mut Vec<T>, item: T) {
+    list.retain(|known| *known != item);
+    list.push(item);
+    list.drain(..list.len().saturating_sub(MAX_ITEMS));
 }
 
 /// The newest rollout of one name. Times are milliseconds on the machine's monotonic clock.
@@ -44,6 +67,7 @@ pub struct Grant {
     /// `None` once the server has confirmed the trial.
     pub deadline_ms: Option<u64>,
     pub soak_ms: u64,
+    pub has_slot: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,7 +97,12 @@ impl Participant {
         }
     }
 
-    pub fn receive_offer(&mut self, Offer { candidate, order, remaining_ms, soak_ms }: Offer, now_ms: u64) {
+    pub fn receive_offer(
+        &mut self,
+        Offer { candidate, order, remaining_ms, soak_ms }: Offer,
+        has_slot: bool,
+        now_ms: u64,
+    ) {
         self.advance_to(&candidate.update.file, candidate.rollout);
         if candidate.rollout < self.rollout {
             return;
@@ -86,7 +115,7 @@ impl Participant {
             && self.grant.is_none_or(|known| known.order() < order)
         {
             let deadline_ms = (!is_confirmed).then(|| now_ms.saturating_add(remaining_ms));
-            self.grant = Some(Grant { attempt, deadline_ms, soak_ms });
+            self.grant = Some(Grant { attempt, deadline_ms, soak_ms, has_slot });
         }
     }
 

@@ -34,6 +34,7 @@ impl Trial {
             heard_ms: now_ms,
             budget_ms: 0,
             is_excused: false,
+            is_slotless: false,
             stage: None,
             soaking_ms: None,
         }
@@ -68,7 +69,7 @@ impl Trial {
         if let TrialState::Failed { reason, .. } = &self.state { Some(reason) } else { None }
     }
 
-    pub(super) fn holds_slot(&self) -> bool {
+    pub(super) fn is_in_progress(&self) -> bool {
         self.lease().is_some()
     }
 
@@ -98,7 +99,7 @@ impl Trial {
         Some(self.lease()?.deadline_ms.saturating_sub(self.budget_ms).saturating_sub(soak_ms))
     }
 
-    /// Extends the lease of a machine that is healthy on the candidate at its deadline, because its soak has begun again.
+    /// Extends the lease at its deadline.
     pub(super) fn renew(&mut self, soak_ms: u64, now_ms: u64) {
         if self.lease().is_some_and(|lease| now_ms >= lease.deadline_ms) {
             self.begin_lease(soak_ms, now_ms);
@@ -165,7 +166,7 @@ impl Trial {
         }
     }
 
-    /// Counts silence as failure, and frees the slot of a machine that must have reverted.
+    /// Counts silence as failure, and ends the trial of a machine that must have reverted.
     pub(super) fn expire(&mut self, now_ms: u64) {
         let reason = match self.state {
             TrialState::Failed { ref mut lease, .. } => {

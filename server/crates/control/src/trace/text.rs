@@ -79,6 +79,7 @@ mod tests {
                 from: None,
                 hops: None,
                 skipped: None,
+                wait: None,
             }
         };
         let counts = counts(states);

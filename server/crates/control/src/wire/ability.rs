@@ -12,6 +12,8 @@ pub enum Ability {
     Exports,
     /// It unpacks a directory of more than 64 GiB.
     UnpacksLargeDirectories,
+    /// It reports its services, and keeps a slot until it is back.
+    KeepsSlots,
 }
 
 /// A set in which a server ignores the bits that it does not know.
@@ -21,7 +23,7 @@ pub struct Abilities(u64);
 impl Abilities {
     /// Returns those of a peer of this build.
     pub fn own(exports: bool) -> Self {
-        [Ability::ReadsConfidential, Ability::TakesTurns, Ability::UnpacksLargeDirectories]
+        [Ability::ReadsConfidential, Ability::TakesTurns, Ability::UnpacksLargeDirectories, Ability::KeepsSlots]
             .into_iter()
             .chain(exports.then_some(Ability::Exports))
             .collect()

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use crate::wire::halt::Halt;
 use crate::wire::rollout::StagesOut;
+use crate::wire::wait::Wait;
 
 /// The status of one file version on every machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -87,6 +88,9 @@ pub struct DeliveryMachine {
     /// Why the machine is not expected. Omitted unless its state is `skipped`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<SkipCause>,
+    /// Why it gets no turn, while it waits for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wait: Option<Wait>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

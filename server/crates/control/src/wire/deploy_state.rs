@@ -3,12 +3,15 @@
 use serde::{Deserialize, Serialize};
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::deployment::{DeploymentState, Release};
+use shared::wire::status::NameKey;
 
 use crate::wire::deploy_status::LiveRelease;
+use crate::wire::slot::Made;
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{HoldMark, PolicyRecord};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the stored format")]
 pub struct State {
     #[serde(flatten)]
     pub releases: DeploymentState,
@@ -27,13 +30,13 @@ pub struct State {
     /// How often the peer has started with the pending release unfinished, and has come to its reload.
     #[serde(default)]
     pub restarts: u32,
-    /// Whether `drain` may have run, and `undrain` has to wait for this deployment's health check.
+    /// For Grapevine 0.5.0: whether `drain` may have run, and `undrain` has to wait for this deployment's health check.
     #[serde(default)]
     pub must_undrain: bool,
     /// Whether the pending release has passed its health check, so that `undrain` may have run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_undraining: bool,
-    /// Whether a damaged file of the live release has been replaced, or its service stopped, since its reload.
+    /// Whether the symlink has moved, a damaged file has been replaced or the service has stopped since its reload.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub must_reload: bool,
     /// Set while the name has a policy: how much longer to wait for a turn once no server responds.
@@ -49,6 +52,59 @@ pub struct State {
     /// A fingerprint of the health check that has last passed, until that same check fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub passed_check: Option<String>,
+    /// A fingerprint of the last check that has ever passed, and whose failure can therefore show that the service is down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proven_check: Option<String>,
+    /// Digests of the latest revisions in which this deployment's change has failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rejected_revisions: Vec<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub made: Option<Made>,
+    /// Whether the service may have been running before its first release.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_adopted: bool,
+    /// Set during a change. A service has no directory, and its deployments can be regrouped, so its state is stored with
+    /// its first deployment and those that change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<ServiceState>,
+}
+
+/// The progress of one service through a change. The default is a service that is not changing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceState {
+    pub phase: Phase,
+    pub slot: Option<HeldSlot>,
+    /// The names that have changed since it was last back.
+    pub names: Vec<NameKey>,
+    /// How long it must stay healthy before the change is over. A candidate has its own soak.
+    pub soak_ms: u64,
+    /// Whether the other machines wait for that soak.
+    pub is_first: bool,
+}
+
+/// The way out of the load balancer and back. A service without `drain` takes the same steps.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    /// `drain` may have run.
+    Draining,
+    /// `drain` has succeeded.
+    Drained,
+    /// `health` has passed, and `undrain` may have run.
+    Undraining,
+    /// `undrain` has succeeded, and `ready` has yet to pass.
+    Undrained,
+    #[default]
+    Serving,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldSlot {
+    pub number: u64,
+    /// The soak that came with it.
+    pub soak_ms: u64,
+    /// Whether the service has failed with nothing left to revert, and has not been back since.
+    pub has_failed: bool,
 }
 
 /// The candidate of a staged rollout. The live release remains the one to return to.

@@ -21,6 +21,8 @@ pub struct KnownDeployment {
     pub reload: Option<Command>,
     pub health: Option<Command>,
     pub health_url: Option<String>,
+    pub ready: Option<Command>,
+    pub ready_url: Option<String>,
     pub drain: Option<Command>,
     pub undrain: Option<Command>,
     pub timeout_ms: u64,

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::wire::halt::Halt;
 use crate::wire::policy::Policy;
 use crate::wire::trial::Candidate;
+use crate::wire::wait::Wait;
 
 /// Times are Unix milliseconds on the database's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +84,9 @@ pub struct Trial {
     pub budget_ms: u64,
     /// Whether the servers were down during the latest attempt, so that its expiry is not a failure.
     pub is_excused: bool,
+    /// Whether the latest attempt came without a slot, because the service was out of use.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_slotless: bool,
     /// Index of the stage in which it stopped waiting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<usize>,
@@ -98,7 +102,7 @@ pub enum TrialState {
     Ready,
     Trying(Lease),
     Confirmed,
-    /// The machine occupies a slot until it has reverted or its `lease` has ended.
+    /// Its stage lasts until the machine has reverted or its `lease` has ended.
     Failed {
         reason: String,
         is_reverted: bool,
@@ -158,6 +162,9 @@ pub struct StagesOut {
     /// The facts behind `halted`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub halt: Option<Halt>,
+    /// Why the next machine gets no trial, or no turn to revert, if that may last until an operator acts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<Wait>,
     /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
     #[serde(default)]
     pub held: Vec<String>,

@@ -26,6 +26,7 @@ use crate::wire::deploy_report::{DeploymentReport, Health, MAX_DEFINITION_BYTES}
 use crate::wire::deploy_status::Details;
 use crate::wire::prefetch::{MAX_UPLOADS, Upload};
 use crate::wire::service::Membership;
+use crate::wire::slot::{Change, Grant, SlotReport};
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
 use crate::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
 
@@ -57,6 +58,8 @@ pub enum ToServer {
     Deployment(DeploymentReport),
     /// Precedes the first file report of a connection.
     Abilities(Abilities),
+    /// Follows the records of its names, and precedes [`Self::Join`] and every trial report that depends on it.
+    Slots(SlotReport),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,10 +88,15 @@ pub enum ToMachine {
     Policy(NameKey, Box<PolicyRecord>),
     /// Whether a name in `after` has a rollout that is open, or aborted and not yet discarded.
     Unsettled(NameKey, bool),
+    Grant(Grant),
+    /// An offer without a slot. The machine tries the candidate only if its service is still out of use.
+    Admission(Box<Offer>),
+    /// The change has reached every online machine.
+    Settled(NameKey, Change),
 }
 
 impl Message for ToServer {
-    const KINDS: u8 = 11;
+    const KINDS: u8 = 12;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -116,19 +124,27 @@ impl Message for ToServer {
                 }
                 limit("drift description", drift.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)
             }
+            Self::Slots(SlotReport { services, .. }) => {
+                // Deployments that are ending come on top of the defined ones.
+                limit("name list", services.iter().map(|it| it.names.len().max(1)).sum(), 4 * MAX_DEPLOYMENTS)?;
+                let mut declared = services.iter().flat_map(|service| &service.declared);
+                declared.try_for_each(|name| limit("service name", name.len(), MAX_NAME_BYTES))
+            }
             Self::Synced { .. } | Self::Heartbeat | Self::Goodbye | Self::Trial(_) | Self::Abilities(_) => Ok(()),
         }
     }
 }
 
 impl Message for ToMachine {
-    const KINDS: u8 = 11;
+    const KINDS: u8 = 14;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
             Self::Sync(digests) => digests.check(),
             Self::Refused { reason } => limit("reason", reason.len(), MAX_TEXT_BYTES),
-            Self::Offer(offer) => limit("file name", offer.candidate.update.name.len(), MAX_TEXT_BYTES),
+            Self::Offer(offer) | Self::Admission(offer) => {
+                limit("file name", offer.candidate.update.name.len(), MAX_TEXT_BYTES)
+            }
             Self::Uploads(uploads) => {
                 limit("upload list", uploads.len(), MAX_UPLOADS)?;
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
@@ -139,7 +155,9 @@ impl Message for ToMachine {
             | Self::End(_)
             | Self::Turn(_)
             | Self::Hold(_)
-            | Self::Unsettled(..) => Ok(()),
+            | Self::Unsettled(..)
+            | Self::Grant(_)
+            | Self::Settled(..) => Ok(()),
         }
     }
 }

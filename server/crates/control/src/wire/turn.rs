@@ -1,4 +1,4 @@
-//! Turns and holds: when a machine may disturb its service. [`crate::rollout::turns`] has the rules.
+//! Turns and holds: when a machine may disturb its service. [`crate::rollout::gate`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,15 @@ use shared::wire::status::NameKey;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
+use crate::wire::slot::{Purpose, Slot};
 use crate::wire::trial::RolloutId;
 
-/// A machine's latest request for a turn.
+/// The value of [`TurnOrder::delay_ms`] with which a machine never proceeds without a server.
+pub const ENDLESS_MS: u64 = u64::MAX;
+/// How long a server up to Grapevine 0.5.0 counts a slot whose machine is silent.
+const LEGACY_TURN_MS: u64 = 600_000;
+
+/// One name's view of its service's request or slot. Up to Grapevine 0.5.0, there is no other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// Grows with each request and across restarts, so that a host can tell an old report from a new one.
@@ -54,28 +60,78 @@ pub struct PolicyRecord {
     pub proof: String,
 }
 
-/// The turns of a file that has a policy, as they are stored. Times are Unix milliseconds on the database's clock.
+/// The slots that are stored with a file. Times are Unix milliseconds on the database's clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredTurns", into = "StoredTurns")]
 pub struct Turns {
-    pub holders: BTreeMap<PeerId, Turn>,
-    /// Until when the claims for the latest push, rollback or abort are granted at once, because an operator said `--now`.
+    pub slots: Vec<Slot>,
+    /// Until when the requests for the latest push, rollback or abort are granted at once, because an operator said `--now`.
     pub urgent_until_ms: u64,
-    /// The other names of the holders' services. A host with older reports may not know that they share these turns.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub siblings: BTreeSet<NameKey>,
+    /// Set if that was an abort, which covers only the reverts from this rollout and earlier ones.
+    pub urgent_rollout: Option<RolloutId>,
 }
 
-/// It lasts while it has a claim or a trial, but counts only until its deadline.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Turn {
-    pub zone: Option<Zone>,
-    pub deadline_ms: u64,
-    pub claim: Option<u64>,
-    /// Outlives the rollout's own record, which the next push replaces.
-    pub trial: Option<RolloutId>,
-    /// From when every host's reports of the machine are newer than the grant of that trial.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reported_ms: Option<u64>,
+/// Servers up to Grapevine 0.5.0 read and write only the first three fields, and may share the database.
+#[derive(Serialize, Deserialize)]
+struct StoredTurns {
+    holders: BTreeMap<PeerId, LegacyTurn>,
+    urgent_until_ms: u64,
+    #[serde(default)]
+    siblings: BTreeSet<NameKey>,
+    slots: Option<Vec<Slot>>,
+    urgent_rollout: Option<RolloutId>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct LegacyTurn {
+    zone: Option<Zone>,
+    deadline_ms: u64,
+    claim: Option<u64>,
+    trial: Option<RolloutId>,
+}
+
+impl From<StoredTurns> for Turns {
+    fn from(StoredTurns { holders, urgent_until_ms, siblings, slots, urgent_rollout }: StoredTurns) -> Self {
+        let convert = |(machine, turn): (PeerId, LegacyTurn)| {
+            let claim = turn.claim.map(|number| Purpose::Turn { number, soak_ms: None });
+            let trial = turn.trial.map(|rollout| Purpose::Trial { rollout, attempt: 0 });
+            let group = Vec::from_iter(siblings.clone());
+            claim.into_iter().chain(trial).map(move |purpose| Slot {
+                machine,
+                zone: turn.zone.clone(),
+                purpose,
+                serial: turn.claim.unwrap_or(0),
+                // The next step supplies the time and the name.
+                since_ms: 0,
+                names: Vec::new(),
+                declared: Vec::new(),
+                group: group.clone(),
+            })
+        };
+        let slots = slots.unwrap_or_else(|| holders.into_iter().flat_map(convert).collect());
+        Self { slots, urgent_until_ms, urgent_rollout }
+    }
+}
+
+impl From<Turns> for StoredTurns {
+    fn from(Turns { slots, urgent_until_ms, urgent_rollout }: Turns) -> Self {
+        let mut holders: BTreeMap<_, LegacyTurn> = BTreeMap::new();
+        for slot in &slots {
+            let turn = holders.entry(slot.machine).or_default();
+            turn.zone.clone_from(&slot.zone);
+            turn.deadline_ms = slot.since_ms.saturating_add(LEGACY_TURN_MS);
+            match slot.purpose {
+                Purpose::Turn { number, .. } => turn.claim = turn.claim.max(Some(number)),
+                Purpose::Trial { rollout, .. } => turn.trial = Some(rollout),
+                Purpose::Unknown => {}
+            }
+        }
+
+        let others =
+            |slot: &Slot| slot.group.iter().copied().filter(|it| slot.names.first() != Some(it)).collect::<Vec<_>>();
+        let siblings = slots.iter().flat_map(others).collect();
+        Self { holders, urgent_until_ms, siblings, slots: Some(slots), urgent_rollout }
+    }
 }
 
 /// The beginning or the end of a hold. Servers and the machine each keep the later of two.

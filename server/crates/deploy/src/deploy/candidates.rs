@@ -7,7 +7,7 @@ use std::sync::Arc;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::rollout::participant::{Orders, Participant};
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
-use grapevine_control::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
+use grapevine_control::wire::turn::{HoldMark, PolicyRecord};
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::signed::{Signature, SignedUpdate};
@@ -233,11 +233,11 @@ impl Candidates {
         Some(update)
     }
 
-    pub(super) fn receive_offer(&mut self, offer: Offer, now_ms: u64) -> bool {
+    pub(super) fn receive_offer(&mut self, offer: Offer, has_slot: bool, now_ms: u64) -> bool {
         let Some(named) = name_of(&offer.candidate.update).and_then(|name| self.names.get_mut(&name)) else {
             return false;
         };
-        named.participant.receive_offer(offer, now_ms);
+        named.participant.receive_offer(offer, has_slot, now_ms);
         named.wake();
         true
     }
@@ -251,9 +251,10 @@ impl Candidates {
         true
     }
 
-    pub(super) fn receive_turn(&mut self, order: TurnOrder, now_ms: u64) {
-        if let Some((_, named)) = self.names.iter_mut().find(|(name, _)| name.key() == order.name) {
-            named.orders.receive(order, now_ms);
+    /// Changes the orders about the names `keys`.
+    pub(super) fn tell(&mut self, keys: &[NameKey], change: impl Fn(&mut Orders)) {
+        for (_, named) in self.names.iter_mut().filter(|(name, _)| keys.contains(&name.key())) {
+            change(&mut named.orders);
             named.wake();
         }
     }
@@ -267,7 +268,10 @@ impl Candidates {
 
     pub(super) fn receive_unsettled(&mut self, key: NameKey, is_unsettled: bool) -> bool {
         let named = self.names.iter_mut().find(|(name, _)| name.key() == key);
-        named.is_some_and(|(_, named)| std::mem::replace(&mut named.is_unsettled, is_unsettled) != is_unsettled)
+        let Some((_, named)) = named.filter(|(_, named)| named.is_unsettled != is_unsettled) else { return false };
+        named.is_unsettled = is_unsettled;
+        named.wake();
+        true
     }
 
     pub(super) fn note_server(&mut self, server: PeerId, grants_turns: bool) {
@@ -348,7 +352,7 @@ impl Candidates {
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
             candidate,
-            orders: Orders { hold: self.hold, are_servers_old: self.are_servers_old(), ..named.orders },
+            orders: Orders { hold: self.hold, are_servers_old: self.are_servers_old(), ..named.orders.clone() },
             is_unsettled: named.is_unsettled,
             policy: named.policy.clone(),
             trust: self.trust.clone(),

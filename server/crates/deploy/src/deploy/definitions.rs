@@ -140,7 +140,7 @@ impl Deployer {
         match step {
             Step::Check => self.check_configuration(release).await,
             Step::Health => self.judge_configuration(index).await,
-            Step::Drain | Step::Reload | Step::Undrain | Step::Stop => Ok(()),
+            Step::Drain | Step::Reload | Step::Undrain | Step::Ready | Step::Stop => Ok(()),
         }
     }
 

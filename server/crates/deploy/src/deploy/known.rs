@@ -49,6 +49,7 @@ fn store(target: &Target) -> KnownDeployment {
         shared,
         has_hard_links,
         health,
+        ready,
         drain,
         undrain,
         is_canary,
@@ -60,11 +61,14 @@ fn store(target: &Target) -> KnownDeployment {
     } = target.clone();
     let Deployment { name, path, check, reload, timeout, attributes } = deployment;
     let command = |program: Option<Program>| program.map(|Program { path, args }| (path, args));
-    let (health, health_url) = match health {
+    let split = |check| match check {
         Some(HealthCheck::Command(program)) => (Some(program), None),
         Some(HealthCheck::Url(url)) => (None, Some(url)),
         None => (None, None),
     };
+    let (health, health_url) = split(health);
+    let (ready, ready_url) = split(ready);
+
     KnownDeployment {
         name: name.to_string(),
         path,
@@ -72,6 +76,8 @@ fn store(target: &Target) -> KnownDeployment {
         reload: command(reload),
         health: command(health),
         health_url,
+        ready: command(ready),
+        ready_url,
         drain: command(drain),
         undrain: command(undrain),
         timeout_ms: millis(timeout),
@@ -112,6 +118,7 @@ fn restore(known: KnownDeployment) -> Option<Target> {
         deployment,
         shared: known.shared.into_iter().map(|(path, is_directory)| SharedPath { path, is_directory }).collect(),
         health: program(known.health).map(HealthCheck::Command).or(known.health_url.map(HealthCheck::Url)),
+        ready: program(known.ready).map(HealthCheck::Command).or(known.ready_url.map(HealthCheck::Url)),
         drain: program(known.drain),
         undrain: program(known.undrain),
         has_hard_links: known.has_hard_links,

@@ -44,26 +44,30 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         result.or(self.wanted.is_stalled.then_some(Err("the machine cannot download it")))
     }
 
-    /// Returns for each deployment the first name that must be live before it changes to other content.
-    pub fn awaited(all: &[Self]) -> Vec<Option<QualifiedName>> {
+    /// Returns for each deployment the names that must be live before it changes to other content.
+    pub fn awaited(all: &[Self]) -> Vec<Vec<QualifiedName>> {
         let lagging = all.iter().find(|it| it.is_lagging_configuration());
         let awaited = |view: &Self| match (&view.target.source, lagging) {
-            (Source::Fleet(_), Some(configuration)) => Some(configuration.target.name().clone()),
+            (Source::Fleet(_), Some(configuration)) => vec![configuration.target.name().clone()],
             _ => view.awaited_after(all),
         };
         all.iter().map(awaited).collect()
     }
 
-    fn awaited_after(&self, all: &[Self]) -> Option<QualifiedName> {
+    fn awaited_after(&self, all: &[Self]) -> Vec<QualifiedName> {
         let has_started = self.report.is_none_or(|report| report.has_started);
+        // Suppose that bad code has broken the service, and new settings have therefore failed too. The fix of the code must
+        // not wait for them.
+        let is_failing = self.report.is_some_and(|report| report.health > Health::Unknown);
         let is_ready = |other: &Self| {
-            if has_started { other.has_latest_push() || other.is_half_a_fix() } else { other.is_linked() }
+            let is_hopeless = is_failing && matches!(other.result(), Some(Err(_)));
+            if has_started && !is_hopeless { other.has_latest_push() } else { other.is_linked() }
         };
         let is_live = |name: &QualifiedName| {
             let mut named = all.iter().filter(|it| it.target.name() == name && it.target.removal.is_none()).peekable();
             named.peek().is_some() && named.all(is_ready)
         };
-        self.target.after.iter().find(|name| !is_live(name)).cloned()
+        self.target.after.iter().filter(|name| !is_live(name)).cloned().collect()
     }
 
     /// Returns whether this is the fleet configuration, and has yet to apply the definitions of its latest version.
@@ -76,13 +80,6 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         let runs = self.report.and_then(|report| report.runs.as_ref()).zip(self.wanted.latest.as_ref());
         self.is_linked()
             && runs.is_some_and(|(runs, latest)| runs.file == latest.file && runs.version >= latest.version)
-    }
-
-    /// Returns whether the latest version stays linked in a service that is down, and may need the name that waits.
-    fn is_half_a_fix(&self) -> bool {
-        let is_down =
-            |it: &Report| it.health > Health::Unknown && it.runs.as_ref().is_some_and(|runs| runs.rollout.is_none());
-        self.links_latest() && self.report.is_some_and(is_down)
     }
 
     fn is_linked(&self) -> bool {
@@ -134,7 +131,7 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
             .is_some_and(|(live, it)| (&live.file, live.version) == (&it.file, it.version));
         match self.result() {
             // A machine that is catching up may need the latest version for its new check.
-            None if latest.is_some() && self.wanted.awaited.is_none() && (report.fit != Fit::Current || is_failing) => {
+            None if latest.is_some() && report.awaited.is_none() && (report.fit != Fit::Current || is_failing) => {
                 Ok(if self.wanted.version.is_some() { Adoption::Applying } else { Adoption::Downloading })
             }
             None if latest.is_none() && report.fit == Fit::Inherited => {

@@ -41,9 +41,9 @@ impl Report {
             service: service.as_ref().map(|service| service.name.clone()),
             policy: if self.is_one_run { None } else { policy.and_then(|policy| serde_json::to_string(policy).ok()) },
             presence: match removal {
-                Some(_) => Presence::Leaving,
+                Some(_) if !self.is_bystander => Presence::Leaving,
                 None if is_incomplete => Presence::Incomplete,
-                None => Presence::Serving,
+                Some(_) | None => Presence::Serving,
             },
             after: after.iter().map(QualifiedName::key).take(MAX_ITEMS).collect(),
             omitted: if *source == Source::ConfigFrom { omitted.to_vec() } else { Vec::new() },
@@ -54,7 +54,7 @@ impl Report {
 
 /// Returns the progress of a name's deployments in its newest rollout.
 pub fn least_advanced(reports: &[&Report]) -> Option<TrialReport> {
-    let trials = || reports.iter().map(|report| report.trial.as_ref());
+    let trials = || reports.iter().filter(|report| !report.is_bystander).map(|report| report.trial.as_ref());
     let newest = trials().flatten().max_by_key(|trial| trial.rollout)?;
     let progress = |trial: Option<&TrialReport>| {
         trial.filter(|it| it.rollout == newest.rollout).map_or(Progress::Preparing, |it| it.progress.clone())

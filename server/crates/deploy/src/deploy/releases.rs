@@ -191,11 +191,13 @@ impl Releases {
         let mut state = match fs::read(&path) {
             Ok(json) => serde_json::from_slice(&json).unwrap_or_else(|error| {
                 warn!("[Deploy] {} is damaged ({error}); deploying again", path.display());
-                State::default()
+                State { is_adopted: true, ..State::default() }
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => State::default(),
             Err(error) => return Err(TreeError::io("read", &path)(error).into()),
         };
+        // The service outlives its files, so their loss does not make the machine a new one.
+        state.is_adopted |= state.releases.live.as_ref().is_some_and(|live| !self.content_path(live).exists());
         let DeploymentState { live, previous, pending } = &mut state.releases;
         for slot in [live, previous, pending] {
             slot.take_if(|release| !self.content_path(release).exists());

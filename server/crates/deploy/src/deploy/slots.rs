@@ -140,7 +140,7 @@ impl Deployer {
                 report.outcome = None;
             }
             let lack = target.lacks().map(|reason| format!("{reason}; the deployment waits for that"));
-            members.push((index, target, slot.report.as_ref().map_or(0, |report| report.pushes)));
+            members.push((index, target, slot.report.clone()));
             statuses.set_problem(index, ConditionCode::SharedPath, None);
             statuses.set_problem(index, ConditionCode::ConfigInvalid, lack);
         }
@@ -153,6 +153,7 @@ impl Deployer {
         let Statuses { slots, ended, .. } = statuses;
         ended.retain(|it| !slots.values().any(|slot| slot.target.name() == it.name() || slot.target.overlaps(it)));
         self.known.send_if_modified(|former| std::mem::replace(former, statuses.known()) != *former);
+        statuses.review_services();
         self.review(candidates, statuses);
         self.publish(statuses);
     }
@@ -170,7 +171,7 @@ impl Deployer {
         if self.options.is_one_run {
             let views = statuses.views(candidates);
             for View { wanted, .. } in &views {
-                if let Some(name) = wanted.awaited.as_ref().filter(|name| self.has_failed(name, candidates, &views))
+                if let Some(name) = wanted.awaited.iter().find(|name| self.has_failed(name, candidates, &views))
                     && let Some(update) = &wanted.latest
                 {
                     self.results.publish_deployment(update, Err(&format!("after: {name} is not live")));
@@ -191,7 +192,7 @@ impl Deployer {
         views.iter().filter(|view| view.target.name() == name).any(|view| {
             (is_missing && !view.is_serving())
                 || matches!(view.result(), Some(Err(_)))
-                || view.wanted.awaited.as_ref().is_some_and(|next| self.has_failed(next, candidates, views))
+                || view.wanted.awaited.iter().any(|next| self.has_failed(next, candidates, views))
         })
     }
 }

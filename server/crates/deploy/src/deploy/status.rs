@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{DeploymentReport, Health, waiting_for};
 use grapevine_control::wire::trial::TrialReport;
 use grapevine_control::wire::turn::Need;
 use shared::format::printable;
-use shared::ids::FileId;
+use shared::ids::{FileId, Version};
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use tracing::{info, warn};
 
@@ -19,6 +20,7 @@ use crate::deploy::candidates::Candidates;
 use crate::deploy::ordering::View;
 use crate::deploy::record::{describe, least_advanced};
 use crate::deploy::sequence::host::{Report, Wanted};
+use crate::deploy::service_reports::ServiceReports;
 use crate::deploy::target::{Source, Target};
 use crate::results::Summary;
 
@@ -37,6 +39,7 @@ pub(super) struct Statuses {
     pub(super) sequences: Vec<Vec<usize>>,
     /// The names that the latest reload of the fleet configuration has taken off the machine.
     pub(super) omitted: Vec<String>,
+    pub(super) services: ServiceReports,
     next_index: usize,
     unknown: BTreeSet<QualifiedName>,
     /// Why tables of the linked fleet configuration do not apply.
@@ -48,14 +51,16 @@ pub(super) struct Statuses {
 #[derive(Debug)]
 pub(super) struct Slot {
     pub(super) target: Arc<Target>,
+    /// In Unix milliseconds.
+    added_ms: u64,
     /// Identifies its sequence to servers.
     pub(super) group: NameKey,
     /// Whether its sequence ends once the current change has.
     pub(super) is_outdated: bool,
     /// Whether its definition has changed since the fleet configuration was last judged.
     pub(super) is_changed: bool,
-    /// The name that must be live before it changes.
-    pub(super) awaited: Option<QualifiedName>,
+    /// The names that must be live before it changes.
+    pub(super) awaited: Vec<QualifiedName>,
     /// `None` until the deployment's state has been read.
     pub(super) report: Option<Report>,
     /// The latest reason, if the deployment has been unhealthy since its last pass.
@@ -77,9 +82,10 @@ impl Statuses {
         let slot = Slot {
             group: target.name().key(),
             target,
+            added_ms: clock::now_ms(),
             is_outdated: false,
             is_changed: true,
-            awaited: None,
+            awaited: Vec::new(),
             report: None,
             unhealthy: None,
             problems: BTreeMap::new(),
@@ -96,8 +102,13 @@ impl Statuses {
     /// Returns all inputs of a deployment, except whether the peer is stopping.
     pub(super) fn wanted(&self, index: usize, candidates: &Candidates) -> Wanted {
         let slot = self.slots.get(&index);
-        let awaited = slot.and_then(|slot| slot.awaited.clone());
-        Wanted { awaited, is_outdated: slot.is_none_or(|slot| slot.is_outdated), ..candidates.wanted(index) }
+        let awaited = slot.map(|slot| slot.awaited.clone()).unwrap_or_default();
+        let wanted = candidates.wanted(index);
+        // The first push can arrive before the peer knows that its catalogue is complete.
+        let first_ms = wanted.latest.as_ref().filter(|it| it.version == Version::FIRST).map(|it| it.stamp.wall_ms());
+        let is_unpublished =
+            slot.is_some_and(|it| self.unknown.contains(it.target.name()) || first_ms > Some(it.added_ms));
+        Wanted { awaited, is_unpublished, is_outdated: slot.is_none_or(|slot| slot.is_outdated), ..wanted }
     }
 
     /// Returns the views of all deployments, in the order of their slots. Most uses need the inputs of only a few.
@@ -153,6 +164,23 @@ impl Statuses {
         is_new
     }
 
+    /// Returns the deployments whose names no file has.
+    pub(super) fn unpublished(&self) -> impl Iterator<Item = usize> {
+        self.slots.iter().filter(|(_, slot)| self.unknown.contains(slot.target.name())).map(|(index, _)| *index)
+    }
+
+    /// Returns the deployments whose service lacks a program, user or group.
+    fn waiting(&self) -> Vec<usize> {
+        let is_waiting = |index: &usize| self.slots.get(index).is_some_and(|slot| slot.target.lacks().is_some());
+        self.sequences.iter().filter(|sequence| sequence.iter().any(is_waiting)).flatten().copied().collect()
+    }
+
+    pub(super) fn review_services(&mut self) {
+        let waiting = self.waiting();
+        let deployments = self.slots.iter().map(|(index, slot)| (*index, slot.target.name().key())).collect();
+        self.services.review(deployments, |index| !waiting.contains(&index));
+    }
+
     pub(super) fn is_serving(&self, index: usize) -> bool {
         self.slots.get(&index).is_some_and(Slot::is_serving)
     }
@@ -194,10 +222,8 @@ impl Statuses {
 
     pub(super) fn summary(&self) -> Summary {
         let known = || self.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
-        let is_waiting = |index: &usize| self.slots.get(index).is_some_and(|slot| slot.target.lacks().is_some());
-        let waiting = || self.sequences.iter().filter(|sequence| sequence.iter().any(is_waiting)).flatten();
-        let is_complete =
-            self.slots.iter().all(|(index, slot)| slot.report.is_some() || waiting().any(|it| it == index));
+        let waiting = self.waiting();
+        let is_complete = self.slots.iter().all(|(index, slot)| slot.report.is_some() || waiting.contains(index));
         let live =
             is_complete.then(|| known().filter_map(|(_, status)| status.live.clone()).take(MAX_DEPLOYMENTS).collect());
         let drifted =
@@ -232,7 +258,7 @@ impl Statuses {
             ),
         ];
         let conditions = conditions.into_iter().filter(|(_, detail)| !detail.is_empty()).collect();
-        Summary { live, conditions, records }
+        Summary { live, conditions, records, slots: self.services.combined() }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::deploy::shared_paths::SharedPath;
 use crate::deploy::{Deployment, Program};
 use crate::hook::Step;
 
-/// How long a change of the fleet configuration may wait for deployments that are busy with their own changes.
+/// The budget of a fleet configuration. A server renews it while the machine's services wait for their slots.
 const CONFIGURATION_BUDGET: Duration = Duration::from_mins(10);
 
 /// A deployment with the settings that [`Deployment`] has no field for.
@@ -30,6 +30,8 @@ pub struct Target {
     pub has_hard_links: bool,
     /// Succeeds while the service works.
     pub health: Option<HealthCheck>,
+    /// Succeeds while the load balancer would send requests to the machine.
+    pub ready: Option<HealthCheck>,
     /// Takes the machine out of its load balancer before each swap.
     pub drain: Option<Program>,
     /// Puts it back once the service is healthy.
@@ -39,7 +41,7 @@ pub struct Target {
     /// The names that must be live on the machine before a new release of this one.
     pub after: Vec<QualifiedName>,
     pub source: Source,
-    /// `None` for a `[[peer.deploy]]` table. Otherwise `health`, `drain` and `undrain` are those of the service.
+    /// `None` for a `[[peer.deploy]]` table. Otherwise `health`, `ready`, `drain` and `undrain` are those of the service.
     pub service: Option<Service>,
     pub removal: Option<Removal>,
     /// While this is set, the programs and the attributes are incomplete, and the service waits.
@@ -70,6 +72,7 @@ impl From<Deployment> for Target {
             shared: Vec::new(),
             has_hard_links: false,
             health: None,
+            ready: None,
             drain: None,
             undrain: None,
             is_canary: false,
@@ -157,14 +160,22 @@ impl Target {
 
     /// Returns the command of a step. A health check may be a URL instead.
     pub fn program(&self, step: Step) -> Option<&Program> {
-        match (step, &self.health) {
+        match (step, self.probe(step)) {
             (Step::Check, _) => self.deployment.check.as_ref(),
             (Step::Drain, _) => self.drain.as_ref(),
             (Step::Reload, _) => self.deployment.reload.as_ref(),
-            (Step::Health, Some(HealthCheck::Command(program))) => Some(program),
-            (Step::Health, _) => None,
+            (Step::Health | Step::Ready, Some(HealthCheck::Command(program))) => Some(program),
+            (Step::Health | Step::Ready, _) => None,
             (Step::Undrain, _) => self.undrain.as_ref(),
             (Step::Stop, _) => self.service.as_ref()?.stop.as_ref(),
+        }
+    }
+
+    pub(super) fn probe(&self, step: Step) -> Option<&HealthCheck> {
+        match step {
+            Step::Health => self.health.as_ref(),
+            Step::Ready => self.ready.as_ref(),
+            Step::Check | Step::Drain | Step::Reload | Step::Undrain | Step::Stop => None,
         }
     }
 
@@ -172,11 +183,9 @@ impl Target {
         self.service.as_ref().is_some_and(|service| service.reload == self.deployment.reload)
     }
 
-    /// Orders the reloads of `all` at a first start. A deployment with its own `reload`, such as a unit file, precedes those
-    /// with the service's.
-    pub(super) fn reload_rank(&self, all: &[Self]) -> (bool, usize) {
-        let is_awaited = |other: &&Self| self.after.iter().any(|name| leads_to(name, other.name(), all));
-        (self.inherits_reload(), all.iter().filter(is_awaited).count())
+    /// Counts the deployments in `all` that it comes after, directly or not.
+    pub(super) fn depth(&self, all: &[Self]) -> usize {
+        all.iter().filter(|other| self.after.iter().any(|name| leads_to(name, other.name(), all))).count()
     }
 
     /// Returns whether anything has been deployed at its path, and not been deleted. Blocking.
@@ -190,7 +199,7 @@ impl Target {
     }
 
     pub(super) fn has_health(&self) -> bool {
-        self.health.is_some() || self.source == Source::ConfigFrom
+        self.health.is_some() || self.ready.is_some() || self.source == Source::ConfigFrom
     }
 
     pub(super) fn releases_path(&self) -> PathBuf {
@@ -211,10 +220,11 @@ impl Target {
     }
 
     fn health_words(&self) -> Value {
-        match &self.health {
+        let of = |step| match self.probe(step) {
             Some(HealthCheck::Url(url)) => url.as_str().into(),
-            Some(HealthCheck::Command(_)) | None => words(self.program(Step::Health)),
-        }
+            Some(HealthCheck::Command(_)) | None => words(self.program(step)),
+        };
+        if self.ready.is_some() { [Step::Health, Step::Ready].map(of).into() } else { of(Step::Health) }
     }
 
     /// Returns the longest time that the commands of one change may take, apart from the soak.
@@ -225,7 +235,8 @@ impl Target {
         let steps = [Step::Check, Step::Drain, Step::Reload, Step::Undrain];
         let commands = steps.into_iter().filter_map(|step| self.program(step)).count() as u64;
         // The last health check may begin just before the start-up deadline.
-        millis(self.deployment.timeout).saturating_mul(commands + 2 * u64::from(self.health.is_some()))
+        millis(self.deployment.timeout)
+            .saturating_mul(commands + 2 * self.health.iter().chain(&self.ready).count() as u64)
     }
 }
 

@@ -1,6 +1,8 @@
-//! The health check of a deployment whose `health` is a URL.
+//! A `health` or `ready` check that is a URL.
 
 use std::error::Error;
+use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
@@ -15,18 +17,39 @@ pub(super) fn client(url: &str) -> Result<Client, String> {
     builder.build().map_err(|error| format!("failed to create an HTTP client: {}", explain(&error)))
 }
 
-/// The message leaves out the URL's credentials and query, because other users can read it.
-pub(super) async fn run(client: &Client, url: &str, timeout: Duration) -> Result<(), String> {
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Failure {
+    /// Leaves out the URL's credentials and query, because other users can read it.
+    pub(super) message: String,
+    /// Whether the URL is a loopback address at which nothing listens.
+    pub(super) is_refused: bool,
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Self { message, is_refused: false }
+    }
+}
+
+pub(super) async fn run(client: &Client, url: &str, timeout: Duration) -> Result<(), Failure> {
     let request = client.get(url).timeout(timeout).build().map_err(|error| error.without_url().to_string())?;
     let place = request.url().origin().ascii_serialization() + request.url().path();
+    let host = request.url().host_str().unwrap_or_default();
+    let is_local =
+        host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|it: IpAddr| it.is_loopback());
+
     match client.execute(request).await {
         Ok(response) if response.status().is_success() => Ok(()),
-        Ok(response) => Err(format!("{place} responded with {}", response.status())),
-        Err(error) if error.is_timeout() => Err(format!("{place} did not respond within {timeout:?}")),
+        Ok(response) => Err(format!("{place} responded with {}", response.status()).into()),
+        Err(error) if error.is_timeout() => Err(format!("{place} did not respond within {timeout:?}").into()),
         Err(error) => {
             let error = error.without_url();
-            let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-            Err(format!("failed to reach {place}: {}", causes.last().map(ToString::to_string).unwrap_or_default()))
+            let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
+            let kind = cause.and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
+            Err(Failure {
+                message: format!("failed to reach {place}: {}", cause.map(ToString::to_string).unwrap_or_default()),
+                is_refused: is_local && kind == Some(io::ErrorKind::ConnectionRefused),
+            })
         }
     }
 }
@@ -42,7 +65,7 @@ mod tests {
     async fn redirect_is_a_failure_whose_message_has_no_secret() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        std::thread::spawn(move || {
+        let server = std::thread::spawn(move || {
             for status in ["302 Found", "204 No Content"] {
                 let (mut stream, _) = listener.accept().unwrap();
                 BufReader::new(&stream).lines().take_while(|line| line.as_ref().is_ok_and(|it| !it.is_empty())).count();
@@ -52,7 +75,10 @@ mod tests {
         let url = format!("http://user:password@{address}/healthz?token=secret");
         let client = client(&url).unwrap();
         let check = || run(&client, &url, Duration::from_mins(1));
-        assert_eq!(check().await, Err(format!("http://{address}/healthz responded with 302 Found")));
+        assert_eq!(check().await, Err(format!("http://{address}/healthz responded with 302 Found").into()));
         assert_eq!(check().await, Ok(()));
+
+        server.join().unwrap();
+        assert!(check().await.unwrap_err().is_refused);
     }
 }

@@ -4,11 +4,12 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::slot::ServiceReport;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
 use parking_lot::Mutex;
@@ -37,14 +38,14 @@ struct Worker {
     deployer: Arc<Deployer>,
     index: usize,
     target: Arc<Target>,
-    /// For a `health` URL.
-    client: OnceLock<Result<reqwest::Client, String>>,
+    health_client: OnceLock<Result<reqwest::Client, String>>,
+    ready_client: OnceLock<Result<reqwest::Client, String>>,
     /// Opened on first use, and then kept for its lock.
     releases: Mutex<Option<Arc<Releases>>>,
 }
 
-/// Runs the deployments of one service. Each has the index of its slot, and the pushes that it has acted on.
-pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>, u64)>) {
+/// Runs the deployments of one service. Each has the index of its slot, and its last report in an earlier sequence.
+pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>, Option<Report>)>) {
     let shutdown = deployer.tasks.token().clone();
     let indices: Vec<_> = slots.iter().map(|(index, ..)| *index).collect();
     if let Some((index, ..)) = slots.iter().find(|(_, target, _)| target.lacks().is_some()) {
@@ -54,15 +55,16 @@ pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>,
         }
         return;
     }
-    let member = |(index, target, pushes): (usize, Arc<Target>, u64)| {
+    let member = |(index, target, former): (usize, Arc<Target>, Option<Report>)| {
         let worker = Worker {
             deployer: Arc::clone(&deployer),
             index,
             target: Arc::clone(&target),
-            client: OnceLock::new(),
+            health_client: OnceLock::new(),
+            ready_client: OnceLock::new(),
             releases: Mutex::default(),
         };
-        Member::new(worker, target, pushes)
+        Member::new(worker, target, former)
     };
     let rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
     let sequence = Sequence::new(slots.into_iter().map(member).collect(), deployer.options.is_one_run, rng);
@@ -168,6 +170,10 @@ impl Host for Worker {
         self.deployer.report(self.index, report);
     }
 
+    fn report_service(&self, report: ServiceReport) {
+        self.deployer.report_service(self.index, report);
+    }
+
     async fn observe(&self) -> Link {
         self.deployer.report_duplicates(self.index);
         let link = self.target.deployment.path.clone();
@@ -267,31 +273,31 @@ impl Host for Worker {
 
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
         let deployment = &self.target.deployment;
-        let fault = |message: String| Fault {
+        let fault = |url_check::Failure { message, is_refused }| Fault {
             headline: truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES).to_owned(),
             message: format!("{}: {message}", step.name()),
+            is_refused,
         };
-        let built_in = match &self.target.health {
-            _ if self.target.source == Source::ConfigFrom => {
-                let content = self.releases().map_err(fault)?.content_path(release);
-                Some(self.deployer.run_built_in(self.index, step, content).boxed())
-            }
-            Some(HealthCheck::Url(url)) if step == Step::Health => {
-                let client =
-                    self.client.get_or_init(|| url_check::client(url)).as_ref().map_err(|it| fault(it.clone()))?;
-                Some(url_check::run(client, url, deployment.timeout).boxed())
-            }
-            Some(_) | None => None,
+        let built_in = if self.target.source == Source::ConfigFrom {
+            let content = self.releases().map_err(|message| fault(message.into()))?.content_path(release);
+            Some(self.deployer.run_built_in(self.index, step, content).err_into().boxed())
+        } else if let Some(HealthCheck::Url(url)) = self.target.probe(step) {
+            let client = if step == Step::Ready { &self.ready_client } else { &self.health_client };
+            let client =
+                client.get_or_init(|| url_check::client(url)).as_ref().map_err(|it| fault(it.clone().into()))?;
+            Some(url_check::run(client, url, deployment.timeout).boxed())
+        } else {
+            None
         };
         if let Some(built_in) = built_in {
             return tokio::select! {
                 biased;
                 result = built_in => result.map_err(fault),
-                () = cancel => Err(fault("cancelled".to_owned())),
+                () = cancel => Err(fault("cancelled".to_owned().into())),
             };
         }
         let Some(Program { path, args }) = self.target.program(step) else { return Ok(()) };
-        let releases = self.releases().map_err(|message| Fault { headline: message.clone(), message })?;
+        let releases = self.releases().map_err(|message| fault(message.into()))?;
         let details = HookArgs {
             file: release.file.clone(),
             version: release.version,
@@ -303,7 +309,11 @@ impl Host for Worker {
         let dir = releases.dir(release);
         hook.run_step(step, &dir, args, &releases.command_marker(), &details, cancel).await.map_err(|failure| {
             let failure = failure.relative_to(&dir);
-            Fault { headline: failure.headline().to_owned(), message: command_message(step, &failure) }
+            Fault {
+                headline: failure.headline().to_owned(),
+                message: command_message(step, &failure),
+                is_refused: false,
+            }
         })
     }
 }

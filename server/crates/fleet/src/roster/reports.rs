@@ -68,6 +68,7 @@ impl Roster {
         let is_new = machine.source == MachineSource::Unreported;
         machine.source = if remote.is_some() { MachineSource::Remote } else { MachineSource::Local };
         machine.member = member;
+        machine.slots = None;
         machine.set_state(MachineState::Online);
         machine.connection = Some(Connected {
             number: ticket.number,
@@ -162,6 +163,7 @@ impl Roster {
             }
             ToServer::Trial(report) => open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.record(report),
             ToServer::Deployment(record) => self.set_record(peer, record),
+            ToServer::Slots(report) => machine.slots = Some(report.into()),
             ToServer::Abilities(abilities) => {
                 machine.abilities = Some(abilities);
                 self.mark_changed(peer);

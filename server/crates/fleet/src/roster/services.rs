@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::name_key;
 use grapevine_control::rollout::services::{Services, declared_policy};
-use grapevine_control::rollout::turns::Coordination;
 use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
 use grapevine_control::wire::policy::Policy;
@@ -69,31 +68,11 @@ impl Machine {
 }
 
 impl Roster {
-    /// `files` has the stored turns, and the policies that operators have set.
-    pub(crate) fn services(&self, files: &BTreeMap<FileId, Coordination>) -> Services {
-        let policies = files.iter().filter_map(|(file, it)| Some((self.key_of_file(file)?, it.policy.clone()?)));
-        let mut services = Services::new(self.machines.values().map(|machine| &machine.records), policies.collect());
-        for (file, Coordination { turns, .. }) in files {
-            if let Some(name) = self.key_of_file(file) {
-                services.share_turns(name, &turns.siblings);
-            }
-        }
-        services
-    }
-
-    /// Returns whether a machine has the definitions of a fleet configuration that is not live there, and is among the `halted`
-    /// names or has been replaced. They must not reach its services.
-    pub(super) fn applies_doomed_configuration(&self, machine: &Machine, halted: &BTreeSet<NameKey>) -> bool {
-        let is_doomed = |record: &DeploymentReport| {
-            let Some(runs) = record.runs.as_ref().filter(|runs| runs.rollout.is_none()) else { return false };
-            let is_live = machine.live.get(&runs.file).is_some_and(|live| live.contains(&runs.version));
-            let is_replaced = self.index.latest(&runs.file).is_some_and(|latest| latest.version > runs.version);
-            (is_replaced && !is_live) || (halted.contains(&record.name) && machine.is_held_up(record))
-        };
-        machine
-            .records
-            .values()
-            .any(|record| record.activity != Activity::Idle && record.is_configuration() && is_doomed(record))
+    /// `policies` has those that operators have set.
+    pub(crate) fn services(&self, policies: &BTreeMap<FileId, Policy>) -> Services {
+        let policies = policies.iter().filter_map(|(file, it)| Some((self.key_of_file(file)?, it.clone())));
+        let machines = self.machines.values().map(|it| (&it.records, it.trials().is_some() && !it.is_held()));
+        Services::new(machines, policies.collect())
     }
 
     pub(crate) fn declared(&self, name: NameKey) -> Declared {
@@ -106,12 +85,6 @@ impl Roster {
     pub(crate) fn file_of(&self, name: NameKey) -> Option<&FileId> {
         let named = self.index.named(name).filter_map(|position| self.index.latest_at(position));
         named.filter(|update| !update.deleted).map(|update| &update.file).min()
-    }
-
-    /// Returns the files that store the turns of the other names of a name's services, also of deleted ones.
-    pub(crate) fn sibling_files(&self, name: NameKey, services: &Services) -> Vec<FileId> {
-        let running = |name| self.machines.values().find_map(|it| Some(&it.records.get(&name)?.runs.as_ref()?.file));
-        services.siblings(name).filter_map(|name| self.file_of(name).or_else(|| running(name))).cloned().collect()
     }
 
     /// Tells the machines whether the names in their `after` have a rollout that is open or aborted.
@@ -148,6 +121,9 @@ impl Roster {
             {
                 note(format!("the service has not started, because it lacks {missing}"), machine);
             }
+        }
+        for machine in self.machines.values().filter(|machine| machine.ignores_slots(name)) {
+            note("too old to keep to max-parallel after a failure; upgrade it to Grapevine 0.6.0".to_owned(), machine);
         }
         if latest.content_type == directory::MEDIA_TYPE && latest.size_bytes > MAX_OLD_DIRECTORY_BYTES {
             let deployers = self.machines.values().filter(|it| it.info.deployments.contains(&name));

@@ -2,24 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grapevine_control::rollout::coordinator::{Absence, Observation, Observations};
-use grapevine_control::rollout::services::{Pace, Services};
 use grapevine_control::wire::deploy_report::Content;
-use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{Candidate, Order, Progress, RolloutId, TrialReport};
-use grapevine_control::wire::turn::Need;
 use shared::ids::{FileId, PeerId};
-use shared::wire::fleet::MachineState;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{MAX_DEPLOYMENTS, NameKey, Phase, Revision};
+use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use shared::wire::update::FileUpdate;
 
 use crate::delivery::explain_old_configuration;
 use crate::machine::{Machine, Trials};
 use crate::roster::Roster;
-use crate::standing::Presence;
 use crate::versions::key_of;
 
 impl Trials {
@@ -46,97 +40,6 @@ impl Roster {
         self.machines
             .iter()
             .filter(move |(_, it)| it.info.deployments.contains(&key) && it.exclusion(readers).is_none())
-    }
-
-    /// Describes all machines that deploy the name. Of those that are forgotten or no longer deploy it, it lists those in `known`.
-    pub(crate) fn observations<'a>(
-        &mut self,
-        key: NameKey,
-        file: &FileId,
-        services: &Services,
-        known: impl Iterator<Item = &'a PeerId>,
-    ) -> Observations {
-        self.refresh_names();
-        let halted = self.halted_names();
-        let mut seen = self.observe_siblings(key, services, &halted);
-        seen.is_halted = self.halting(key, file).is_some();
-        for id in known {
-            match self.machines.get(id) {
-                Some(machine) if machine.is_online() && !machine.info.deployments.contains(&key) => {
-                    seen.away.insert(*id, Absence::OutOfService);
-                    seen.last_claims.extend(machine.records.values().map(|it| (*id, it.claim.number)).max());
-                }
-                None if self.forgotten.contains_key(id) => seen.away.extend([(*id, Absence::Forgotten)]),
-                Some(_) | None => {}
-            }
-        }
-        let readers = self.index.readers(file);
-        for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
-            let is_out = machine.is_out_of_service(key);
-            let is_excused = machine.is_held() || is_out || machine.exclusion(readers).is_some();
-            let claim = machine.records.get(&key).map(|record| record.claim).unwrap_or_default();
-            // Another host may have newer reports of an offline machine.
-            if (machine.is_held() && !machine.knows_hold()) || (is_out && !machine.is_online()) {
-                seen.away.insert(*id, Absence::Halting);
-            } else if is_out {
-                seen.away.insert(*id, Absence::OutOfService);
-            } else if is_excused {
-                seen.away.insert(*id, Absence::Excused);
-            } else if machine.state == MachineState::Stopped && claim.need != Need::Taken {
-                seen.away.insert(*id, Absence::Stopped);
-                seen.last_claims.insert(*id, claim.number);
-            }
-            seen.deploying += usize::from(!is_excused);
-            // After a restart, the server does not know yet whether this machine has failed in its turn.
-            seen.is_halted |= !is_excused && machine.presence() == Presence::Reconnecting;
-            let passing = machine.records.get(&key).filter(|record| record.health == Health::Passed);
-            seen.online.extend(machine.trials().map(|trials| {
-                let observation = Observation {
-                    name: machine.name.clone(),
-                    is_canary: trials.canary_for.contains(&key),
-                    zone: machine.zone.clone(),
-                    trial: machine.trial_report(key, file).cloned(),
-                    claim: (!machine.is_old()).then_some(claim),
-                    passes: passing.and_then(|record| record.candidate()?.rollout),
-                    is_behind: claim.need != Need::Wanted || self.is_behind(machine, key, file),
-                    is_halted: self.applies_doomed_configuration(machine, &halted),
-                };
-                (*id, observation)
-            }));
-        }
-        seen
-    }
-
-    /// Describes the other names of the services of `key`.
-    fn observe_siblings(&self, key: NameKey, services: &Services, halted: &BTreeSet<NameKey>) -> Observations {
-        let serving = |name: NameKey| {
-            let online = self.machines.values().filter(|it| it.trials().is_some() && !it.is_held());
-            online.filter(move |it| it.info.deployments.contains(&name) && !it.is_out_of_service(name))
-        };
-        let pace = |name| Some(Pace::of(services.policy(name)?, serving(name).count()));
-        let is_granted = |name: &NameKey| !halted.contains(name) && self.file_of(*name).is_some();
-        let asked: Vec<_> = services.siblings(key).filter(is_granted).collect();
-        let is_waiting = |(_, machine): &(_, &Machine)| {
-            asked.iter().any(|name| machine.is_waiting(name))
-                && machine.is_online()
-                && !self.applies_doomed_configuration(machine, halted)
-        };
-        Observations {
-            default_policy: services.policy(key).cloned(),
-            siblings: services.siblings(key).collect(),
-            sibling_pace: services.siblings(key).filter_map(pace).reduce(Pace::strictest),
-            sibling_claims: self.machines.iter().filter(is_waiting).map(|(id, _)| *id).collect(),
-            ..Observations::default()
-        }
-    }
-
-    /// Returns whether a machine has yet to reach a file's latest version, as opposed to changing its settings.
-    fn is_behind(&self, machine: &Machine, key: NameKey, file: &FileId) -> bool {
-        let Some((latest, record)) = self.index.latest(file).zip(machine.records.get(&key)) else { return false };
-        let phase = self.index.position(file, Revision::of(latest)).and_then(|it| machine.files.phase(it));
-        // Without the content, the machine would spend the turn on another change.
-        let can_apply = matches!(phase, Some(Phase::Stored | Phase::ExportFailed));
-        record.candidate().is_some() || (can_apply && (!machine.has_only(latest) || record.drift.is_some()))
     }
 
     /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the
@@ -203,14 +106,14 @@ impl Roster {
             return;
         };
         let (file, position) = match &request {
-            ToMachine::Offer(offer) => {
+            ToMachine::Offer(offer) | ToMachine::Admission(offer) => {
                 (offer.candidate.update.file.clone(), (offer.candidate.rollout, Some(offer.order)))
             }
             ToMachine::End(end) => (end.file.clone(), (end.rollout, None)),
             _ => return,
         };
         let granted = match &request {
-            ToMachine::Offer(offer) if offer.order != Order::Prepare => {
+            ToMachine::Offer(offer) | ToMachine::Admission(offer) if offer.order != Order::Prepare => {
                 let Candidate { rollout, update, .. } = &offer.candidate;
                 key_of(update).zip(Some(Content {
                     file: file.clone(),

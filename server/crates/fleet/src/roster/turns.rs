@@ -1,20 +1,23 @@
 //! Tells machines about policies, turns and holds, and finds those that wait for a turn.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::hint::Hint;
 use grapevine_base::timers::scaled;
-use grapevine_control::rollout::coordinator::Observations;
+use grapevine_control::rollout::gate::{Findings, Ledger};
 use grapevine_control::rollout::services::Services;
-use grapevine_control::rollout::turns::{REMINDER_MS, fallback_delay_ms};
-use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::ability::Ability;
+use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
 use grapevine_control::wire::halt::{Halt, HaltRemedy};
+use grapevine_control::wire::slot::{Change, Grant, Purpose, Slot};
 use grapevine_control::wire::status_message::ToMachine;
-use grapevine_control::wire::turn::{Hold, Need, PolicyRecord, TurnOrder, Turns};
+use grapevine_control::wire::turn::{ENDLESS_MS, Hold, Need, PolicyRecord, TurnOrder};
+use grapevine_control::wire::wait::{Wait, WaitReason};
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::release_event::ReleaseEvent;
-use shared::wire::status::NameKey;
+use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
@@ -22,7 +25,60 @@ use crate::machine::Machine;
 use crate::roster::Roster;
 use crate::versions::key_of;
 
+/// How often a server tells a waiting machine that it is still there.
+const REMINDER: Duration = Duration::from_secs(10);
+
 impl Machine {
+    /// Returns why it gets no turn for a name. A fleet configuration waits for the turns of the services that it changes.
+    pub(crate) fn wait(&self, name: NameKey) -> Option<&Wait> {
+        let is_applying = |it: &DeploymentReport| it.activity != Activity::Idle && it.is_configuration();
+        let of_service =
+            if self.records.get(&name).is_some_and(is_applying) { self.waits.values().max() } else { None };
+        self.waits.get(&name).or(of_service).map(Arc::as_ref)
+    }
+
+    fn is_told_of_policy(&self, name: NameKey) -> bool {
+        self.trials().and_then(|trials| trials.told.get(&name)).is_some_and(|(order, ..)| order.delay_ms.is_some())
+    }
+
+    /// Returns whether it takes turns for the name, but goes ahead without one when its service is unhealthy.
+    pub(super) fn ignores_slots(&self, name: NameKey) -> bool {
+        !self.can(Ability::KeepsSlots) && self.is_told_of_policy(name)
+    }
+
+    fn grant(&mut self, slot: &Slot) {
+        let Purpose::Turn { number, soak_ms } = slot.purpose else { return };
+        if self.slots.is_none() {
+            for name in &slot.names {
+                let delay_ms = self.is_told_of_policy(*name).then_some(ENDLESS_MS);
+                self.tell(TurnOrder { name: *name, delay_ms, granted: number });
+            }
+        } else if let Some(open) = &mut self.connection
+            && open.trials.as_ref().is_some_and(|trials| !trials.told_grants.contains(&number))
+            && open.request(ToMachine::Grant(Grant {
+                request: number,
+                serial: slot.serial,
+                names: slot.names.clone(),
+                soak_ms,
+            }))
+            && let Some(trials) = &mut open.trials
+        {
+            trials.told_grants.push(number);
+            // A service has at most one slot and one request.
+            trials.told_grants.drain(..trials.told_grants.len().saturating_sub(2 * MAX_DEPLOYMENTS));
+        }
+    }
+
+    /// Sends those of the `settled` changes that the previous step did not find.
+    fn settle(&mut self, mut settled: Vec<(NameKey, Change)>) {
+        let Some(open) = &mut self.connection else { return };
+        let Some(trials) = &open.trials else { return };
+        settled.retain(|it| trials.told_settled.contains(it) || open.request(ToMachine::Settled(it.0, it.1)));
+        if let Some(trials) = &mut open.trials {
+            trials.told_settled = settled;
+        }
+    }
+
     pub(super) fn is_waiting(&self, name: &NameKey) -> bool {
         self.records.get(name).is_some_and(|record| record.claim.need == Need::Wanted)
     }
@@ -38,7 +94,7 @@ impl Machine {
         let claim = self.records.get(&order.name).map_or(0, |record| record.claim.number);
         let is_due = |(told, answered, at): &(TurnOrder, u64, Instant)| {
             (told.delay_ms != order.delay_ms || told.granted < order.granted)
-                || (is_waiting && (*answered < claim || at.elapsed() >= scaled(Duration::from_millis(REMINDER_MS))))
+                || (is_waiting && (*answered < claim || at.elapsed() >= scaled(REMINDER)))
         };
         if !self.is_old()
             && self.trials().is_some_and(|trials| trials.told.get(&order.name).is_none_or(is_due))
@@ -55,30 +111,21 @@ impl Roster {
         key_of(self.index.latest(file).filter(|update| !update.deleted)?)
     }
 
-    /// Returns the file in which a record's turns are stored. A deleted name has only the one that the machine runs.
-    fn claimed_file<'a>(&'a self, record: &'a DeploymentReport) -> Option<&'a FileId> {
-        self.file_of(record.name).or(record.runs.as_ref().map(|runs| &runs.file))
-    }
-
-    /// Returns the files that have a claim, each with its name.
-    pub(crate) fn claimed_files(&self) -> BTreeMap<FileId, NameKey> {
-        let records = self.machines.values().filter(|it| it.trials().is_some()).flat_map(|it| it.records.values());
-        let claims = records.filter(|record| record.claim.need >= Need::Taken);
-        claims.filter_map(|record| Some((self.claimed_file(record)?.clone(), record.name))).collect()
-    }
-
     /// Tells the machines which of their names need turns.
-    pub(crate) fn announce_policies(&mut self, services: &Services) {
-        for (id, machine) in self.machines.iter_mut().filter(|(_, machine)| machine.trials().is_some()) {
-            let delay_ms = Some(fallback_delay_ms(id, false));
-            let told = machine.trials().map(|trials| &trials.told);
-            // `answer_claims` tells a machine that waits.
-            let is_news = |name: &&NameKey| {
-                told.and_then(|told| told.get(*name)?.0.delay_ms) != delay_ms && !machine.is_waiting(name)
+    ///
+    /// Another server in the overlay may have a policy for a name. So this one says that there is none only about its `own`
+    /// names, and about those for which it has announced one.
+    pub(crate) fn announce_policies(&mut self, services: &Services, own: impl Fn(NameKey) -> bool) {
+        let paced = services.paced();
+        for machine in self.machines.values_mut().filter(|machine| machine.trials().is_some()) {
+            let asked: Vec<_> =
+                machine.records.values().filter(|it| it.claim.need == Need::Wanted && own(it.name)).collect();
+            let is_due = |record: &&DeploymentReport| {
+                let is_asked = || asked.iter().any(|it| it.name == record.name || it.is_grouped_with(record));
+                paced.contains(&record.name) || machine.is_told_of_policy(record.name) || is_asked()
             };
-            let paced = machine.info.deployments.iter().filter(|name| services.is_paced(**name));
-            for name in paced.filter(is_news).copied().collect::<Vec<_>>() {
-                machine.tell(TurnOrder { name, delay_ms, granted: 0 });
+            for name in machine.records.values().filter(is_due).map(|it| it.name).collect::<Vec<_>>() {
+                machine.tell(TurnOrder { name, delay_ms: paced.contains(&name).then_some(ENDLESS_MS), granted: 0 });
             }
         }
     }
@@ -102,45 +149,69 @@ impl Roster {
         reported.filter(is_newer).filter(|record| self.key_of_file(&record.file).is_some()).cloned().collect()
     }
 
-    /// Answers the machines that ask for a turn to change `file`. Without `turns`, they need none.
-    pub(crate) fn answer_claims(&mut self, file: &FileId, turns: Option<&Turns>, observations: &Observations) {
-        let is_halted = self.key_of_file(file).is_some_and(|key| self.halting(key, file).is_some());
-        let mut orders = Vec::new();
-        for (id, machine) in &self.machines {
-            let is_halted = is_halted || observations.online.get(id).is_some_and(|seen| seen.is_halted);
-            let waiting = machine.records.values().filter(|record| record.claim.need == Need::Wanted);
-            for record in waiting.filter(|record| self.claimed_file(record) == Some(file)) {
-                let delay_ms = turns.map(|_| fallback_delay_ms(id, is_halted));
-                let granted = turns.map_or(0, |turns| turns.granted(id));
-                orders.push((*id, TurnOrder { name: record.name, delay_ms, granted }));
-            }
+    /// Tells the machines the result of a committed step.
+    pub(crate) fn answer(&mut self, ledger: &Ledger, Findings { turns, trials, settled }: Findings) {
+        for slot in ledger.values().flat_map(|stored| &stored.turns.slots) {
+            self.machines.entry(slot.machine).and_modify(|machine| machine.grant(slot));
         }
-        for (id, order) in orders {
-            self.machines.entry(id).and_modify(|machine| machine.tell(order));
+        let mut settled_on: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (id, name, change) in settled {
+            settled_on.entry(id).or_default().push((name, change));
         }
+
+        let mut changed = newly_blocked(&mut self.stalled, trials);
+        for (id, machine) in &mut self.machines {
+            machine.settle(settled_on.remove(id).unwrap_or_default());
+            let waits = turns.iter().filter_map(|(name, all)| Some((*name, Arc::clone(all.get(id)?)))).collect();
+            changed.extend(newly_blocked(&mut machine.waits, waits));
+        }
+        self.files_changed |= !changed.is_empty();
+        changed.into_iter().filter_map(|name| self.file_of(name)).for_each(|file| self.announce_progress(file));
     }
 
-    /// Returns the names whose latest version has failed in a machine's turn.
-    pub(crate) fn halted_names(&self) -> BTreeSet<NameKey> {
-        let records = self.machines.values().flat_map(|machine| machine.records.values());
-        let mut names: BTreeSet<_> =
-            records.filter(|it| matches!(it.claim.need, Need::Failed(_))).map(|record| record.name).collect();
-        names.retain(|name| self.file_of(*name).is_some_and(|file| self.halting(*name, file).is_some()));
-        names
+    /// Returns why a rollout begins no trial, or its machines get no turn, if that may last until an operator acts.
+    pub(crate) fn blockage(&self, name: NameKey, is_open: bool) -> Option<Wait> {
+        let is_concerned = |machine: &&Machine| {
+            machine.records.get(&name).is_some_and(|it| it.candidate().is_some() && (!is_open || it.is_configuration()))
+        };
+        let turns = self.machines.values().filter(is_concerned).filter_map(|machine| machine.wait(name));
+        turns.chain(self.stalled.get(&name).map(Arc::as_ref)).filter(|wait| wait.is_blocked()).max().cloned()
     }
 
-    /// Returns the machine in whose turn a file's latest version has failed.
-    pub(crate) fn halting(&self, key: NameKey, file: &FileId) -> Option<&Machine> {
-        let latest = self.index.latest(file)?.version;
-        let has_failed = |record: &DeploymentReport| matches!(record.claim.need, Need::Failed(it) if it >= latest);
-        let mut machines = self.deploying(key, file).map(|(_, machine)| machine);
-        machines.find(|machine| machine.records.get(&key).is_some_and(has_failed) && !machine.is_held())
+    /// Returns the peers of Grapevine 0.3.0 that must hear nothing about a name before their turn.
+    pub(crate) fn withheld(&self, name: NameKey) -> BTreeSet<PeerId> {
+        self.machines.iter().filter(|(_, it)| it.waits.contains_key(&name) && it.is_old()).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns a machine on which the latest version of a fleet configuration has failed. That halts it even without a policy.
+    pub(super) fn rejecter(&self, key: NameKey) -> Option<&Machine> {
+        let latest = self.index.latest(self.file_of(key)?)?.version;
+        let has_failed =
+            |it: &DeploymentReport| matches!(it.claim.need, Need::Failed(it) if it >= latest) && it.is_configuration();
+        self.machines.values().find(|machine| machine.records.get(&key).is_some_and(has_failed) && !machine.is_held())
+    }
+
+    /// Returns a slot for each machine that deploys anything.
+    pub(crate) fn presumed_slots(&self) -> Vec<Slot> {
+        let presume = |(id, machine): (&PeerId, &Machine)| Slot {
+            machine: *id,
+            zone: machine.zone.clone(),
+            purpose: Purpose::Unknown,
+            serial: 0,
+            since_ms: 0,
+            declared: Vec::new(),
+            group: Vec::new(),
+            names: machine.info.deployments.clone(),
+        };
+        self.machines.iter().filter(|(_, it)| !it.info.deployments.is_empty() && !it.is_old()).map(presume).collect()
     }
 
     /// Explains why the machines that wait for a turn get none, if there are any.
     pub(crate) fn halt(&self, file: &FileId) -> Option<Halt> {
         let key = self.key_of_file(file)?;
-        let failed = &self.halting(key, file)?.name;
+        let mut waits = self.machines.values().filter_map(|machine| machine.waits.get(&key));
+        let halting = waits.find(|wait| wait.reason == WaitReason::Halted).and_then(|wait| wait.machines.first());
+        let failed = halting.or_else(|| Some(&self.rejecter(key)?.name))?;
         let is_waiting = |(_, machine): &(_, &Machine)| {
             let waits = |it: &DeploymentReport| {
                 it.claim.need == Need::Wanted || it.candidate().is_some() || machine.is_held_up(it)
@@ -195,4 +266,11 @@ impl Roster {
             self.touch(id);
         }
     }
+}
+
+/// Replaces the `known` waits. Returns the names that are now blocked for another reason, or no longer.
+fn newly_blocked(known: &mut BTreeMap<NameKey, Arc<Wait>>, now: BTreeMap<NameKey, Arc<Wait>>) -> BTreeSet<NameKey> {
+    let before = std::mem::replace(known, now);
+    let blocked = before.iter().chain(&*known).filter(|(_, wait)| wait.is_blocked());
+    blocked.map(|(name, _)| *name).filter(|name| before.get(name) != known.get(name)).collect()
 }

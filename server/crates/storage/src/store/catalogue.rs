@@ -85,6 +85,11 @@ impl<T> Committed<T> {
         self
     }
 
+    /// Combines two results, of which at most one has a change.
+    pub(super) fn and(self, other: Committed<()>) -> Self {
+        Self { change: self.change.or(other.change), ..self }.releasing(other.released)
+    }
+
     pub(super) fn value(&self) -> &T {
         &self.value
     }

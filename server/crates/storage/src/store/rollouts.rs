@@ -1,8 +1,9 @@
 //! Stores staged rollouts. A file has at most one. Internal.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
-use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::rollout::gate::{Coordination, Ledger};
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
 use rusqlite::params;
@@ -14,7 +15,7 @@ use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
-use crate::store::{Store, StoreInner, candidate_blob, notes, policies, turns};
+use crate::store::{Store, StoreInner, candidate_blob, notes, turns};
 
 /// Key in `meta` for the [`Pulse`].
 const PULSE: &str = "rollout_pulse";
@@ -69,54 +70,60 @@ impl Store {
         Ok(self.db.write(renew).await?)
     }
 
-    /// Changes a file's rollout and turns, given the database's time, and publishes the candidate if it has passed.
-    /// Returns the result and that time. A change that may grant a turn lists the other files of the file's services.
+    /// Changes one file's rollout and slots, given the database's time, and returns the result.
     #[doc(hidden)] // internal
     pub async fn coordinate(
         &self,
         file: FileId,
-        siblings: Vec<FileId>,
         change: impl FnOnce(&mut Coordination, u64) + Send + 'static,
-    ) -> Result<(Coordination, u64), StoreError> {
+    ) -> Result<Coordination, StoreError> {
+        let key = file.clone();
+        let change = move |ledger: &mut Ledger, now_ms| change(ledger.entry(key).or_default(), now_ms);
+        let (mut ledger, ()) = self.change_ledger([file.clone()].into(), change).await?;
+        Ok(ledger.remove(&file).unwrap_or_default())
+    }
+
+    /// Changes the rollouts and slots of `files` and of all others that have slots, in one transaction. Publishes a candidate
+    /// that has passed.
+    #[doc(hidden)] // internal
+    pub async fn change_ledger<T: Send + 'static>(
+        &self,
+        files: BTreeSet<FileId>,
+        change: impl FnOnce(&mut Ledger, u64) -> T + Send + 'static,
+    ) -> Result<(Ledger, T), StoreError> {
         let stepped = self.change(None, move |inner, sql| {
-            // Two hosts must not give the same slot to different names.
-            sql.lock(format_args!("turns"))?;
-            metadata::lock_file(sql, &file)?;
-            let before = Coordination {
-                rollout: load(sql, &file)?,
-                policy: policies::load(sql, &file)?,
-                turns: turns::load(sql, &file)?,
-                sibling_turns: siblings.iter().map(|file| turns::load(sql, file)).collect::<Result<_, _>>()?,
-            };
+            let before = lock_ledger(sql, files)?;
             let mut after = before.clone();
-            let latest = metadata::latest(sql, &file)?;
-            if let Some(rollout) = after.rollout.as_mut().filter(|rollout| rollout.is_open())
-                && latest.as_ref().is_none_or(|latest| latest.version != rollout.candidate.base)
-            {
-                rollout.state = State::Superseded;
+            after.values_mut().for_each(Coordination::end_stale_rollout);
+            let result = change(&mut after, sql.now_ms()?);
+
+            // A transaction publishes one version. The others pass again at the next step.
+            let passed = after.values_mut().filter_map(|it| it.rollout.as_mut()).filter(|it| it.state == State::Passed);
+            passed.skip(1).for_each(|rollout| rollout.state = State::Running);
+
+            let mut committed = Committed::unchanged(());
+            let mut changes = Vec::new();
+            for ((file, after), before) in after.iter_mut().zip(before.into_values()) {
+                if after.turns != before.turns {
+                    turns::save(sql, file, &after.turns)?;
+                }
+                let Some((rollout, before)) = after.rollout.as_mut().zip(before.rollout) else { continue };
+                if *rollout != before {
+                    let note = (rollout.state != before.state).then(|| notes::of_rollout(sql, rollout)).transpose()?;
+                    let latest = metadata::latest(sql, file)?;
+                    committed = committed.and(inner.update_rollout(sql, rollout, before.is_open(), latest)?);
+                    changes.extend(note.map(|note| (rollout.clone(), note)));
+                }
             }
-            let now_ms = sql.now_ms()?;
-            change(&mut after, now_ms);
-            if after.turns != before.turns {
-                turns::save(sql, &file, &after.turns)?;
-            }
-            let note = match (&before.rollout, &after.rollout) {
-                (Some(before), Some(after)) if before.state != after.state => Some(notes::of_rollout(sql, after)?),
-                _ => None,
-            };
-            let committed = match after.rollout.as_mut().zip(before.rollout).filter(|(after, before)| *after != before)
-            {
-                Some((rollout, before)) => inner.update_rollout(sql, rollout, before.is_open(), latest)?,
-                None => Committed::unchanged(()),
-            };
-            Ok::<_, StoreError>(committed.map(|()| (after, now_ms, note)))
+            Ok::<_, StoreError>(committed.map(|()| (after, result, changes)))
         });
-        let (after, now_ms, note) = stepped.await?;
-        if let Some((rollout, note)) = after.rollout.as_ref().zip(note) {
+
+        let (after, result, changes) = stepped.await?;
+        for change in changes {
             // There may be no subscriber.
-            drop(self.inner.rollout_changes.send((rollout.clone(), note)));
+            drop(self.inner.rollout_changes.send(change));
         }
-        Ok((after, now_ms))
+        Ok((after, result))
     }
 
     /// Returns each rollout whose state this host changes from now on, with its candidate's note.
@@ -180,13 +187,27 @@ impl StoreInner {
     }
 }
 
+fn lock_ledger(sql: &dyn Sql, mut files: BTreeSet<FileId>) -> Result<Ledger, DbError> {
+    // Two hosts must not give the same slot to different machines.
+    sql.lock(format_args!("turns"))?;
+    files.extend(turns::load_all(sql)?.into_iter().filter(|(_, it)| !it.slots.is_empty()).map(|(file, _)| file));
+    files.iter().try_for_each(|file| metadata::lock_file(sql, file))?;
+
+    let mut ledger = Ledger::new();
+    for file in &files {
+        let latest = metadata::file_states(sql, std::iter::once(file))?.into_iter().next().map(|(_, it)| it.version);
+        ledger.insert(file.clone(), Coordination { rollout: load(sql, file)?, turns: turns::load(sql, file)?, latest });
+    }
+    Ok(ledger)
+}
+
 /// Records whether a commit to a file had `--now`.
 pub(super) fn set_urgent(sql: &dyn Sql, file: &FileId, is_urgent: bool) -> Result<(), DbError> {
     let mut turns = turns::load(sql, file)?;
     if !is_urgent && turns.urgent_until_ms == 0 {
         return Ok(());
     }
-    turns.set_urgent(is_urgent, sql.now_ms()?);
+    turns.set_urgent(is_urgent, None, sql.now_ms()?);
     turns::save(sql, file, &turns)
 }
 

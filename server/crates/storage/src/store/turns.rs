@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_control::rollout::turns::Coordination;
+use grapevine_control::rollout::gate::Ledger;
+use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use rusqlite::params;
 use shared::ids::{FileId, PeerId};
@@ -15,12 +16,13 @@ use crate::store::{Store, policies};
 /// All that the next step of the rollouts and turns depends on.
 #[derive(Debug, Default)]
 pub struct Agenda {
-    /// The files that have a policy, turns or an active rollout. An inactive one is left out.
-    pub files: BTreeMap<FileId, Coordination>,
+    /// The files that have turns or an active rollout, without inactive rollouts and latest versions.
+    pub files: Ledger,
+    pub policies: BTreeMap<FileId, Policy>,
     /// For each file that has had a rollout, whether that is open, or aborted and not yet discarded.
     pub unsettled: BTreeMap<FileId, bool>,
     pub holds: Vec<(PeerId, Hold)>,
-    pub policies: BTreeMap<FileId, PolicyRecord>,
+    pub records: BTreeMap<FileId, PolicyRecord>,
     pub now_ms: u64,
 }
 
@@ -28,15 +30,12 @@ impl Store {
     #[doc(hidden)] // internal
     pub async fn agenda(&self) -> Result<Agenda, StoreError> {
         let read = |sql: &dyn Sql| {
-            let mut files: BTreeMap<FileId, Coordination> = BTreeMap::new();
-            sql.for_each("SELECT file, policy FROM policies", &[], &mut |row| {
-                files.entry(row.parsed(0)?).or_default().policy = Some(row.json(1)?);
-                Ok(())
-            })?;
-            sql.for_each("SELECT file, turns FROM turns", &[], &mut |row| {
-                files.entry(row.parsed(0)?).or_default().turns = row.json(1)?;
-                Ok(())
-            })?;
+            let policies =
+                sql.all("SELECT file, policy FROM policies", &[], |row: &dyn Row| Ok((row.parsed(0)?, row.json(1)?)))?;
+            let mut files = Ledger::new();
+            for (file, turns) in load_all(sql)? {
+                files.entry(file).or_default().turns = turns;
+            }
             let state = |row: &dyn Row| Ok((row.parsed(0)?, row.get::<String>(1)? != "ended"));
             let unsettled = sql.all("SELECT file, state FROM rollouts", &[], state)?.into_iter().collect();
             sql.for_each("SELECT file, rollout FROM rollouts WHERE is_active = 1", &[], &mut |row| {
@@ -49,7 +48,8 @@ impl Store {
                 files,
                 unsettled,
                 holds,
-                policies: policies::records(sql)?,
+                policies: policies.into_iter().collect(),
+                records: policies::records(sql)?,
                 now_ms: sql.now_ms()?,
             })
         };
@@ -73,6 +73,10 @@ impl Store {
         };
         Ok(self.db.write(write).await?)
     }
+}
+
+pub(super) fn load_all(sql: &dyn Sql) -> Result<Vec<(FileId, Turns)>, DbError> {
+    sql.all("SELECT file, turns FROM turns", &[], |row: &dyn Row| Ok((row.parsed(0)?, row.json(1)?)))
 }
 
 pub(super) fn load(sql: &dyn Sql, file: &FileId) -> Result<Turns, DbError> {

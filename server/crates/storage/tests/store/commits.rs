@@ -77,10 +77,7 @@ pub(crate) async fn retry_needs_its_candidate_and_a_policy(backend: &impl Backen
     upload(&store, by_name("a"), "a", b"other").await.unwrap();
     assert!(is_refused(retry().await), "the candidate is another one");
     upload(&store, by_name("a"), "a", b"bad").await.unwrap();
-    store
-        .coordinate(base.id.clone(), Vec::new(), |stored, _now| stored.rollout.as_mut().unwrap().abort("why"))
-        .await
-        .unwrap();
+    store.coordinate(base.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().abort("why")).await.unwrap();
     store.set_policy(base.id.clone(), user("alice"), None).await.unwrap();
     assert!(is_refused(retry().await), "there is no policy");
     set_policy(&store, &base).await;
@@ -110,7 +107,7 @@ pub(crate) async fn every_target_obeys_the_policy(backend: &impl Backend) {
     assert_eq!(state(&store, &base).await, State::Running);
 
     store
-        .coordinate(base.id.clone(), Vec::new(), |stored, _now| stored.rollout.as_mut().unwrap().state = State::Passed)
+        .coordinate(base.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().state = State::Passed)
         .await
         .unwrap();
     let promoted = store.named(name("a")).await.unwrap();
@@ -172,14 +169,11 @@ pub(crate) async fn key_replays_every_outcome(backend: &impl Backend) {
     set_policy(&store, &file).await;
     push("promoted", "six").await.unwrap();
     store
-        .coordinate(file.id.clone(), Vec::new(), |stored, _now| stored.rollout.as_mut().unwrap().state = State::Passed)
+        .coordinate(file.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().state = State::Passed)
         .await
         .unwrap();
     push("aborted", "seven").await.unwrap();
-    store
-        .coordinate(file.id.clone(), Vec::new(), |stored, _now| stored.rollout.as_mut().unwrap().abort("no"))
-        .await
-        .unwrap();
+    store.coordinate(file.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().abort("no")).await.unwrap();
     let aborted = State::Aborted("no".to_owned());
     assert_eq!(rollout(push("aborted", "seven").await.unwrap()).state, aborted);
     push("replaced", "eight").await.unwrap();

@@ -48,7 +48,7 @@ fn deployment_is_reloaded_after_the_names_in_its_after() {
     let code = Target { after: vec!["ci/model".parse().unwrap()], ..table("code", "/code", "restart", "") };
     let defined = [code, table("model", "/model", "restart", "")];
     assert_eq!(describe(&plan(&[], &defined)), ["/code /model"]);
-    assert!(defined[1].reload_rank(&defined) < defined[0].reload_rank(&defined));
+    assert!(defined[1].depth(&defined) < defined[0].depth(&defined));
 }
 
 #[test]

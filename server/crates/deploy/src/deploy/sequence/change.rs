@@ -1,393 +1,488 @@
-//! The one sequence that changes the running release, for a version, a trial and a revert alike.
+//! The one way from one revision to another: check, take the slot, drain, save the intent, swap all, reload.
 //!
-//! The intent is saved before the symlink moves. A restart then repeats a version's steps from the swap, so its
-//! commands run at least once, and reverts a trial that has not reached its reload's end.
+//! The rounds that follow bring the service back. After a restart, a version repeats its steps from the swap, so its
+//! commands run at least once, and a trial that has not reached its reload's end reverts.
 
 use std::future::pending;
 
 use grapevine_control::wire::deploy_report::{Activity, Health};
-use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::deploy_state::{Phase, TrialRelease};
+use grapevine_control::wire::slot::{Cause, Change, Made, Proof};
 use grapevine_tree::unpack::links::Sharer;
+use shared::ids::Version;
 use shared::wire::deployment::{DeploymentState, Release};
-use tracing::info;
 
-use crate::deploy::sequence::guard::{Change, Purpose, Stop};
-use crate::deploy::sequence::host::{Host, Task};
+use crate::deploy::sequence::health::Check;
+use crate::deploy::sequence::host::{Fault, Host, Prepared, Task};
+use crate::deploy::sequence::planner::{Duty, Found, Move, Permit};
+use crate::deploy::sequence::version::Retry;
 use crate::deploy::sequence::{Id, Member, Sequence};
-use crate::deploy::target::Target;
+use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
 
 /// Number of restarts in a row after which a reload is taken to be their cause.
 const MAX_RESTARTS: u32 = 3;
 
+/// Why a change has ended before its reload.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// A step of this deployment has failed, or without one, a step of the service.
+    Failed(Option<Id>, String),
+    /// The planner would no longer choose it.
+    Obsolete,
+}
+
+fn of(id: Id) -> impl Fn(String) -> Stop {
+    move |message| Stop::Failed(Some(id), message)
+}
+
 impl<H: Host> Sequence<H> {
-    /// Makes the service run a release. Without `unpacked`, the release is a retained one that has passed its check.
-    pub(super) async fn change(&mut self, change: &Change, unpacked: Option<&H::Unpacked>) -> Result<(), Stop> {
-        let id = change.id;
-        let is_revert = matches!(change.purpose, Purpose::Revert);
-        self[id].activity = if is_revert { Activity::Reverting } else { Activity::Activating };
-        self.publish_one(id);
-        let result = self.take_steps(change, unpacked).await;
-        self.undrain_unlinked(id, &change.release).await;
-        let member = &mut self[id];
-        member.activity = Activity::Idle;
-        member.is_reloading = false;
-        member.must_prune = true;
-        member.is_resumed = false;
-        member.amend(|state| (state.restarts, state.is_undraining) = (0, false)).await;
-        result
+    pub(super) async fn change(&mut self, permit: Permit, mut moves: Vec<Move>) {
+        self.sort_by_after(&mut moves, |it| it.id);
+        self.checks.iter_mut().for_each(Check::restart);
+        let before: Vec<_> = self.members.iter().map(|member| member.activity).collect();
+        for &Move { id, duty } in &moves {
+            let is_forward = duty.is_none() || (duty == Some(Duty::Reload) && self[id].unproven().is_some());
+            self[id].activity = if is_forward { Activity::Activating } else { Activity::Reverting };
+        }
+        self.commit().await;
+
+        let result = self.take_steps(permit, &moves).await;
+        if result.is_err() || !self.is_starting {
+            for (member, before) in self.members.iter_mut().zip(before) {
+                member.activity = if self.is_starting { before } else { Activity::Idle };
+            }
+        }
+        if let Err(Stop::Failed(culprit, message)) = result {
+            for Move { id, duty } in moves.into_iter().filter(|it| culprit.is_none_or(|id| id == it.id)) {
+                match duty {
+                    Some(_) => self.retry_duty(id, message.clone()),
+                    None => self.fail_want(id, self.is_granted(id), message.clone()),
+                }
+            }
+        }
     }
 
-    async fn take_steps(&mut self, change: &Change, unpacked: Option<&H::Unpacked>) -> Result<(), Stop> {
-        let Change { id, ref release, ref purpose } = *change;
-        let inherited = self.inherit(id).await;
-        if unpacked.is_some() {
-            inherited?;
-            self.check(change).await?;
+    fn sort_by_after<T>(&self, items: &mut [T], id: impl Fn(&T) -> Id) {
+        let targets: Vec<_> = items.iter().map(|it| Target::clone(&self[id(it)].target)).collect();
+        items.sort_by_cached_key(|it| self[id(it)].target.depth(&targets));
+    }
+
+    async fn take_steps(&mut self, permit: Permit, moves: &[Move]) -> Result<(), Stop> {
+        let new = || moves.iter().filter(|it| it.duty.is_none()).map(|it| it.id);
+        // Such a check may read the other name through its symlink.
+        let checks_late = |id: &Id| {
+            let Target { deployment, after, .. } = &*self[*id].target;
+            deployment.check.is_some() && new().any(|other| after.contains(self[other].target.name()))
+        };
+        let (late, early): (Vec<_>, Vec<_>) = new().partition(checks_late);
+        for id in new() {
+            self.renew_prepared(id).await?;
         }
-        let can_start = self.missing(id).is_empty();
-        if can_start
-            && let Err(message) = self.drain(id, release).await
-            && self.needs_drain(id, unpacked.is_some())
+        for &id in &early {
+            self.check(id).await?;
+        }
+        if permit == Permit::Down && !self.is_still_down().await {
+            return Err(Stop::Obsolete);
+        }
+
+        let soak_ms = if permit == Permit::Incomplete { 0 } else { self.take_out(permit, moves).await? };
+        if let [Move { id, duty: Some(Duty::Stop) }] = *moves {
+            return self.stop(id).await.map_err(of(id));
+        }
+        if new().any(|id| self.is_obsolete(id)) {
+            return Err(Stop::Obsolete);
+        }
+        for &id in &early {
+            self[id].seal().await.map_err(of(id))?;
+        }
+
+        self.save_intent(moves).await?;
+        let swapped = self.swap_all(moves, &late).await;
+        new().for_each(|id| self[id].discard_prepared());
+        swapped.inspect_err(|_| self.abandon())?;
+        if permit != Permit::Incomplete {
+            // An earlier version that is still unproven keeps its soak.
+            let has_others = self.ids().any(|id| self[id].unproven().is_some() && new().all(|it| it != id));
+            self.state.soak_ms = soak_ms.max(if has_others { self.state.soak_ms } else { 0 });
+            self.state.is_first = matches!(permit, Permit::Turn { soak_ms: Some(_) });
+            self.reload(moves).await;
+        }
+        Ok(())
+    }
+
+    /// Discards a release that the service has written to while it waited.
+    async fn renew_prepared(&mut self, id: Id) -> Result<(), Stop> {
+        let member = &mut self[id];
+        if let Some(Prepared { unpacked, has_waited: true, .. }) = &member.prepared
+            && member.host.is_stale(unpacked).await
         {
-            return Err(Stop::Failed(message));
-        }
-        if let Some(unpacked) = unpacked {
-            self.proceed(Some(change))?;
-            self[id].seal(unpacked).await?;
-        }
-        self[id].save_intent(purpose, release).await?;
-        self.swap(id, Some(release), unpacked.is_none()).await?;
-        if matches!(purpose, Purpose::Revert) {
-            // The next attempt reports damage that remains.
-            drop(self[id].repair(Sharer::Failed).await);
-        }
-        if !can_start {
-            return Ok(());
-        }
-        self.reload(change).await?;
-        // The release that it has left may have written while it stopped.
-        if matches!(purpose, Purpose::Revert)
-            && self[id].repair(Sharer::Failed).await.is_ok()
-            && self[id].state.must_reload
-        {
-            self.reload(change).await?;
-        }
-        self.await_health(change).await?;
-        match purpose {
-            Purpose::Version => self.accept(id, release.clone()).await,
-            Purpose::Revert if self[id].health == Health::Passed => self[id].log_live(release),
-            Purpose::Revert | Purpose::Trial(..) => {}
+            member.discard_prepared();
+            return Err(Stop::Obsolete);
         }
         Ok(())
     }
 
     /// Brings the shared data over from the name's other path.
     async fn inherit(&self, id: Id) -> Result<(), String> {
-        for twin in self.twins(id).into_iter().map(|twin| &self[twin]) {
-            if let Some(linked) = twin.linked() {
-                twin.host.perform(Task::Secure(linked.clone())).await?;
-            }
-            self[id].host.perform(Task::Inherit(twin.target.deployment.path.clone())).await?;
+        for twin in self.twins(id).collect::<Vec<_>>() {
+            self[twin].secure().await?;
+            self[id].host.perform(Task::Inherit(self[twin].target.deployment.path.clone())).await?;
         }
         Ok(())
     }
 
-    async fn check(&mut self, change: &Change) -> Result<(), Stop> {
-        let member = &self[change.id];
-        if let Some(linked) = member.linked() {
-            member.host.perform(Task::Secure(linked.clone())).await?;
-        }
-        member.host.perform(Task::Share(change.release.clone())).await?;
-        member.host.perform(Task::Expose(change.release.clone())).await?;
-        let cancel = async { drop(self.wait(Some(change), u64::MAX).await) };
-        let checked = member.host.run(Step::Check, &change.release, cancel).await;
-        self.proceed(Some(change))?;
-        let member = &mut self[change.id];
-        let sharer = if checked.is_ok() { Sharer::Stays } else { Sharer::Failed };
-        if member.repair(sharer).await.is_err() || member.state.must_reload {
-            member.pursuit.restart();
-        }
-        Ok(checked.map_err(|fault| fault.message)?)
-    }
-
-    /// Points the symlink at `release`, and brings the shared directory up to date before the service reads it.
-    async fn swap(&mut self, id: Id, release: Option<&Release>, is_retained: bool) -> Result<(), String> {
-        let member = &mut self[id];
-        let former = member.linked().cloned();
-        // Again afterwards, because the service keeps running meanwhile.
-        if let Some(former) = former.clone() {
-            member.attempt_task(Task::Secure(former)).await;
-        }
-        let swapped = member.host.perform(Task::Swap(release.cloned())).await;
-        member.link = member.host.observe().await;
-        swapped?;
-        member.health = Health::Unknown;
-        member.is_reloaded = false;
-        member.is_reloading = release.is_some();
-        self.health_due_ms = 0;
-        self.publish();
+    async fn check(&mut self, id: Id) -> Result<(), Stop> {
         let member = &self[id];
-        if let Some(former) = former {
-            member.attempt_task(Task::Secure(former)).await;
-        }
-        if is_retained && let Some(release) = release {
-            member.attempt_task(Task::Secure(release.clone())).await;
-        }
-        if is_retained && let Some(rejected) = &member.state.releases.previous {
-            member.attempt_task(Task::Unseed(rejected.clone())).await;
-        }
-        // A first release stays linked even if it fails.
-        if !member.has_run() && release.is_some() {
-            member.attempt_task(Task::KeepSeeds).await;
-        }
-        Ok(())
-    }
+        let release = member.prepared.as_ref().ok_or(Stop::Obsolete)?.release.clone();
+        self.inherit(id).await.map_err(of(id))?;
+        member.secure().await.map_err(of(id))?;
+        member.host.perform(Task::Share(release.clone())).await.map_err(of(id))?;
+        member.host.perform(Task::Expose(release.clone())).await.map_err(of(id))?;
 
-    async fn reload(&mut self, change: &Change) -> Result<(), Stop> {
-        let id = change.id;
-        let is_revert = matches!(change.purpose, Purpose::Revert);
-        for other in self.ids() {
-            if self.is_checked(other) && self[other].health == Health::Passed {
-                self[other].health = Health::Unknown;
+        let cancel = async {
+            let mut revision = member.seen.revision;
+            while !self.is_obsolete(id) {
+                member.host.changed(revision, u64::MAX).await;
+                revision = member.host.wanted().revision;
             }
-            if other != id {
-                self[other].participation.interrupt_soak();
-            }
-        }
-        self.publish();
-        // At a first start, the other names have only been linked.
-        let is_due = |other: &Id| {
-            let is_first = !self[*other].has_run() && self[*other].state.releases.pending.is_some();
-            let is_linked = self[*other].linked().is_some() && !self.is_superseded(*other);
-            *other == id || (is_first && is_linked && !self[*other].is_active())
         };
-        let mut due: Vec<_> = self.family(id).filter(is_due).collect();
-        let targets: Vec<_> = due.iter().map(|other| Target::clone(&self[*other].target)).collect();
-        due.sort_by_cached_key(|other| self[*other].target.reload_rank(&targets));
-        for other in &due {
-            // Again, because the service has kept running at the other path.
-            drop(self.inherit(*other).await);
-        }
-        // The service may be leaving a former path whose successor has no release yet.
-        for former in self.members.iter().filter(|member| member.target.removal.is_some() && member.is_in_use()) {
-            if let Some(linked) = former.linked() {
-                former.attempt_task(Task::Secure(linked.clone())).await;
-            }
-        }
-        self.run_reloads(id, &due).await?;
-        for other in self.ids() {
-            if other != id && self[other].target.deployment.reload == self[id].target.deployment.reload {
-                self.complete_change(other).await;
-            }
-            // A failure belongs to the process that has now been replaced.
-            if self.is_checked(other) && self.must_pass(id, other) {
-                self[other].health = Health::Unknown;
-            }
-        }
-        self.begin_start(id);
-        for other in due {
-            self[other].is_reloaded = true;
-        }
-        self[id].is_reloading = false;
-        if is_revert {
-            // A restart need not reload it again.
-            let finish = |state: &mut State| {
-                state.releases.pending.take_if(|pending| Some(&*pending) == state.releases.live.as_ref());
-                state.restarts = 0;
-                state.must_reload = false;
-            };
-            self[id].amend(finish).await;
-        } else if let Purpose::Trial(_, soak) = change.purpose {
-            self[id].amend(|state| state.trial.iter_mut().for_each(|trial| trial.soak = Some(soak))).await;
-        }
-        self.publish();
-        Ok(())
-    }
-
-    async fn run_reloads(&mut self, id: Id, due: &[Id]) -> Result<(), String> {
-        let is_revert = self[id].activity == Activity::Reverting;
-        if std::mem::take(&mut self[id].is_resumed) {
-            self[id].amend(|state| state.restarts += 1).await;
-        }
-        if self[id].state.restarts >= MAX_RESTARTS {
-            let has_failed = !is_revert && self[id].state.releases.live.is_some();
-            let message = format!("reload: the peer restarted {MAX_RESTARTS} times before it finished");
-            return if has_failed { Err(message) } else { Ok(()) };
-        }
-        for own in self.distinct(Step::Reload, due.iter().copied()) {
-            let Target { deployment, .. } = &*self[own].target;
-            let is_shared = |other: &Target| other.inherits_reload() && other.deployment.reload == deployment.reload;
-            let runner = self.lead(own, is_shared).unwrap_or(own);
-            let Some(release) = self[runner].linked() else { continue };
-            if let Err(fault) = self[runner].host.run(Step::Reload, release, pending()).await {
-                if is_revert {
-                    self[id].health = Health::ReloadFailed(fault.headline);
-                }
-                return Err(fault.message);
-            }
-        }
-        Ok(())
-    }
-
-    /// Repeats the reload of an unfinished revert or an interrupted change within another name's change, so that it needs no
-    /// drain of its own.
-    async fn complete_change(&mut self, id: Id) {
-        let member = &self[id];
-        let Some(pending) = member.state.releases.pending.as_ref().filter(|it| member.link.leads_to(it)) else {
-            return;
-        };
-        let is_revert = member.is_live(pending);
-        let is_interrupted = member.is_resumed && member.has_run() && !member.is_reloaded;
-        if (is_revert || is_interrupted) && self.run_reloads(id, &[id]).await.is_ok() {
-            let member = &mut self[id];
-            if is_revert {
-                member.amend(|state| (state.releases.pending, state.restarts) = (None, 0)).await;
-            }
-            member.is_reloaded = true;
-            member.health = Health::Unknown;
-            member.pursuit.restart();
-        }
-    }
-
-    /// Makes the linked release, which works, the live one.
-    pub(super) async fn accept(&mut self, id: Id, release: Release) {
-        // The service has left the former path, so a return to it is a first release again.
-        for twin in self.twins(id) {
-            let leave = |state: &mut State| {
-                let left = state.trial.take().map(|trial| trial.release).or(state.releases.live.take());
-                state.releases =
-                    DeploymentState { previous: left.or(state.releases.previous.take()), ..Default::default() };
-                state.replaced = None;
-            };
-            if self[twin].target.removal.is_some() {
-                self[twin].amend(leave).await;
-            }
-        }
+        let checked = member.host.run(Step::Check, &release, cancel).await;
+        let is_obsolete = self.is_obsolete(id);
         let member = &mut self[id];
-        member.attempt_task(Task::KeepSeeds).await;
-        let DeploymentState { live, previous, pending } = member.state.releases.clone();
-        let previous = live.or(pending.filter(|pending| pending.dir != release.dir)).or(previous);
-        let releases = DeploymentState { live: Some(release.clone()), previous, pending: None };
-        let name = Some(member.target.name().to_string());
-        let mut state = State { releases, rejected: None, trial: None, restarts: 0, name, ..member.state.clone() };
-        state.is_undraining = false;
-        state.must_reload = false;
-        // A candidate that has failed here may yet be promoted.
-        state.failed_trial.take_if(|it| it.rejection.version <= release.version);
-        member.insist(state).await;
-        member.drift = None;
-        member.must_prune = true;
-        member.log_live(&release);
+        member.repair(if checked.is_ok() { Sharer::Stays } else { Sharer::Failed }).await;
+
+        // Whatever its first check has left in a retained release may be in the way of the second.
+        let is_spoiled =
+            checked.is_err() && member.state.releases.previous.as_ref().is_some_and(|it| it.dir == release.dir);
+        if is_spoiled {
+            member.spoiled = Some(release.dir);
+        }
+        if is_obsolete || is_spoiled {
+            member.discard_prepared();
+            return Err(Stop::Obsolete);
+        }
+        checked.map_err(|fault| of(id)(fault.message))
     }
 
-    /// Adopts `state`, and leaves `failed` for the release that ran before it, if there is one. `failed` stays on disk,
-    /// because its workers may still be finishing.
-    pub(super) async fn revert(&mut self, id: Id, failed: Release, state: State) {
-        let DeploymentState { live, previous, pending } = state.releases.clone();
-        let base = live.clone().or(pending.filter(|pending| pending.dir != failed.dir));
-        // After a crash, the symlink may still lead to the candidate that `failed` was to replace.
-        let former = self[id].linked().filter(|linked| Some(*linked) != base.as_ref()).cloned().unwrap_or(failed);
-        let previous = if base.as_ref() == Some(&former) { previous } else { Some(former.clone()) };
-        let releases = DeploymentState { live, previous, pending: base.clone() };
-        self[id].health = Health::Unknown;
-        self.seize_turn(id);
-        let stand_in = if base.is_none() { self.stand_in(id) } else { None };
-        if let Some((other, release)) = &stand_in {
-            drop(self.drain(id, &former).await);
-            if self[*other].is_live(release) {
-                self[*other].amend(|state| state.releases.pending = Some(release.clone())).await;
-            }
-        }
-        // Before the state, in which a restart would find nothing left to undo.
-        if base.is_none() {
-            self.publish_one(id);
-            self[id].attempt_task(Task::Secure(former.clone())).await;
-            self[id].attempt_task(Task::Swap(None)).await;
-        }
-        self[id].insist(State { releases, trial: None, restarts: 0, is_undraining: false, ..state }).await;
-        // A failure leaves the base pending, so the next attempt repeats and reports it.
-        if let Some(base) = base {
-            return drop(self.change(&self.change_to(id, base), None).await);
-        }
-        drop(self.swap(id, None, true).await);
-        match stand_in {
-            Some((other, release)) => self.restart(other, release).await,
-            None => self.undrain_unlinked(id, &former).await,
-        }
-    }
+    /// Takes the slot and drains. Returns the soak of the change.
+    async fn take_out(&mut self, permit: Permit, moves: &[Move]) -> Result<u64, Stop> {
+        let before = self.state.clone();
+        let soak_ms = self.take_slot(permit, moves);
+        let is_failing = |id: Id| self[self[id].check].health > Health::Unknown || self[id].reload_failure.is_some();
+        let is_part = |id: &Id| moves.iter().any(|it| it.id == *id) || (self.is_changing(*id) && !is_failing(*id));
+        // A drain that needs the service must not keep a failed release in place.
+        let has_users = moves
+            .iter()
+            .all(|it| self.has_started(it.id) && !is_failing(it.id) && self[it.id].leaving != Some(Duty::Revert));
+        self.state.names = self.ids().filter(is_part).map(|id| self[id].key).collect();
+        let must_drain = self.has_drain() && before.phase != Phase::Drained;
+        self.state.phase = if must_drain { Phase::Draining } else { before.phase.min(Phase::Undrained) };
+        self.choose_checks();
 
-    /// Returns the deployment whose reload makes the service forget a name that is no longer linked.
-    fn stand_in(&self, id: Id) -> Option<(Id, Release)> {
-        let others = self.twins(id).into_iter().chain(self.family(id)).chain(self.ids());
-        let mut running = others.filter(|other| *other != id && self[*other].has_run());
-        running.find_map(|other| Some((other, self[other].linked()?.clone())))
-    }
-
-    /// Reloads the service with the release that a deployment has linked.
-    async fn restart(&mut self, id: Id, release: Release) {
-        let change = Change { id, release, purpose: Purpose::Revert };
-        self[id].activity = Activity::Reverting;
-        self[id].participation.interrupt_soak();
-        if self.reload(&change).await.is_ok() {
-            drop(self.await_health(&change).await);
+        if (must_drain || self.state.slot != before.slot)
+            && let Err(message) = self.save().await
+            && moves.iter().all(|it| it.duty.is_none())
+        {
+            self.state = before;
+            return Err(Stop::Failed(None, message));
+        }
+        self.publish();
+        let drained = if must_drain {
+            self.run_all(Step::Drain).await.map(|()| self.state.phase = Phase::Drained)
         } else {
-            self[id].pursuit.restart();
+            Ok(())
+        };
+
+        self.well_since_ms = None;
+        self.checks.iter_mut().for_each(|check| check.found = Found::Nothing);
+        self.begin_start();
+        match drained {
+            Err(fault) if has_users => Err(Stop::Failed(None, fault.message)),
+            Ok(()) | Err(_) => Ok(soak_ms),
         }
-        self[id].activity = Activity::Idle;
     }
 
-    pub(super) fn change_to(&self, id: Id, release: Release) -> Change {
-        Change { id, purpose: if self[id].is_live(&release) { Purpose::Revert } else { Purpose::Version }, release }
+    /// Makes the releases of `moves` the current ones. A full disk prevents a new release, but no revert.
+    async fn save_intent(&mut self, moves: &[Move]) -> Result<(), Stop> {
+        let before: Vec<_> = self.members.iter().map(|member| (member.state.clone(), member.leaving)).collect();
+        let is_paced = self.is_paced();
+        for &part @ Move { id, duty } in moves {
+            let trial = if duty.is_none() { self.trial_of(id) } else { None };
+            if trial.is_none() {
+                self[id].state.made = is_paced.then(|| Made { change: self.describe(part), proof: Proof::None });
+            }
+            if self[id].current().is_none() {
+                self[id].stays_linked = !self.works_without(id);
+            }
+            match duty {
+                None => self[id].advance(trial),
+                Some(Duty::Revert | Duty::Withdraw) if self[id].base().is_none() => self.appoint_stand_in(id),
+                Some(Duty::Revert | Duty::Withdraw) => {
+                    let linked = self[id].linked().cloned();
+                    self[id].retreat(linked).await;
+                }
+                Some(Duty::Reload | Duty::Stop) => self[id].repeat(),
+            }
+        }
+
+        if let Err(message) = self.save().await
+            && let Some(new) = moves.iter().find(|it| it.duty.is_none())
+        {
+            for (member, (state, leaving)) in self.members.iter_mut().zip(before) {
+                member.state = state;
+                member.leaving = leaving;
+            }
+            return Err(Stop::Failed(Some(new.id), message));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the service has been working without a release of `id`.
+    pub(super) fn works_without(&self, id: Id) -> bool {
+        let is_passing = |it: &Member<H>| it.has_run() && self[it.check].record.passed.is_some();
+        self.is_moving(id) || (self.has_started(id) && self.members.iter().any(is_passing))
+    }
+
+    /// Chooses the deployment whose reload makes the service forget `id`, which is about to be unlinked.
+    fn appoint_stand_in(&mut self, id: Id) {
+        self[id].leaving = Some(Duty::Revert);
+        let runs = |other: &Id| *other != id && self[*other].has_run() && self[*other].linked().is_some();
+        let stand_in = self.twins(id).chain(self.family(id)).chain(self.ids()).find(runs);
+        if let Some(other) = stand_in {
+            self[other].repeat();
+            self[other].activity = self[other].activity.max(Activity::Reverting);
+            self.state.names.push(self[other].key);
+        }
+    }
+
+    async fn swap_all(&mut self, moves: &[Move], late: &[Id]) -> Result<(), Stop> {
+        for &Move { id, duty } in moves {
+            if late.contains(&id) {
+                match self.check(id).await {
+                    // Each further attempt would drain the machine again.
+                    Err(Stop::Failed(_, message)) if self.has_started(id) => {
+                        self.reject(id, &message);
+                        return Err(Stop::Obsolete);
+                    }
+                    checked => checked?,
+                }
+                self[id].seal().await.map_err(of(id))?;
+            }
+            self[id].swap(duty.is_some()).await.map_err(of(id))?;
+            if duty.is_none() {
+                self.begin_trial(id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the service's `reload` once, after that of each deployment which has its own, such as a unit file.
+    async fn reload(&mut self, moves: &[Move]) {
+        // At a first start, the other names have only been linked.
+        let is_touched = |id: Id| self.is_changing(id) || moves.iter().any(|it| self[it.id].check == self[id].check);
+        let mut due: Vec<_> =
+            self.ids().filter(|id| self[*id].state.must_reload && self[*id].is_in_use() && is_touched(*id)).collect();
+        self.sort_by_after(&mut due, |id| *id);
+        due.sort_by_key(|id| self[*id].target.inherits_reload());
+        self.checks.iter_mut().filter(|check| check.decides).for_each(|check| check.health = Health::Unknown);
+        self.publish();
+
+        // Again, because the service has kept running at the path that it leaves.
+        for id in self.ids() {
+            if due.contains(&id) && !self.is_superseded(id) {
+                drop(self.inherit(id).await);
+            } else if self[id].target.removal.is_some() && self[id].is_in_use() {
+                drop(self[id].secure().await);
+            }
+        }
+
+        let mut has_failed = false;
+        while let Some(&first) = due.iter().find(|id| !self.is_superseded(**id)).or(due.first()) {
+            let is_shared = |id: Id| self[id].target.inherits_reload() && self[first].target.inherits_reload();
+            let is_covered = |id: &mut Id| {
+                *id == first || (self[*id].check == self[first].check && (is_shared(*id) || self.is_superseded(*id)))
+            };
+            let covered: Vec<_> = due.extract_if(.., is_covered).collect();
+            let Err(fault) = self.run_reload(first, &covered).await else { continue };
+
+            let is_new = |id: Id| self[id].is_on_probation() || (self[id].soak_ms().is_none() && self[id].is_trying());
+            if self.family(first).any(is_new) && self.blame(self[first].check, &fault.message) {
+                return self.is_starting = true;
+            }
+            for id in covered {
+                self[id].reload_failure = Some(fault.headline.clone());
+                self[id].note_result(false);
+                self.retry_duty(id, fault.message.clone());
+            }
+            has_failed = true;
+        }
+
+        self.begin_start();
+        if has_failed {
+            self.checks.iter_mut().for_each(|check| check.patience_ms = 0);
+            self.give_up();
+        }
+    }
+
+    async fn run_reload(&mut self, first: Id, covered: &[Id]) -> Result<(), Fault> {
+        let is_fatal = covered.iter().any(|id| self[*id].state.restarts >= MAX_RESTARTS);
+        if is_fatal && covered.iter().any(|id| self[*id].is_on_probation()) {
+            let headline = format!("the peer restarted {MAX_RESTARTS} times before it finished");
+            return Err(Fault { message: format!("reload: {headline}"), headline, is_refused: false });
+        }
+
+        let runner = if self[first].target.inherits_reload() { self.runner(first, Step::Reload) } else { first };
+        for _ in 0..2 {
+            if !is_fatal && let Some(release) = self[runner].linked() {
+                self[runner].host.run(Step::Reload, release, pending()).await?;
+            }
+            for id in covered {
+                self[*id].note_reload().await;
+            }
+            // The release that the service has left may have written to the live one while it stopped.
+            if covered.iter().all(|id| !self[*id].state.must_reload) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes a move to the servers.
+    pub(super) fn describe(&self, Move { id, duty }: Move) -> Change {
+        let member = &self[id];
+        let (release, cause) = match (duty, &member.state.trial) {
+            (None, _) => return self.describe_version(id),
+            (Some(Duty::Revert | Duty::Withdraw), Some(trial)) => (member.base(), Cause::Undo(trial.rollout)),
+            (Some(Duty::Revert | Duty::Withdraw), None) => (member.base(), Cause::Restart),
+            (Some(Duty::Reload), _) => (member.current(), Cause::Restart),
+            (Some(Duty::Stop), _) => (None, Cause::Removal),
+        };
+        // A first start continues the change that has linked the release, unless the name has moved on.
+        let is_latest = |it: &Release| member.seen.latest.as_ref().is_none_or(|latest| latest.version <= it.version);
+        let unfinished = member.unproven().filter(|it| release == Some(it) && is_latest(it)).and(member.state.made);
+        let version = release.map_or(Version::FIRST, |it| it.version);
+        unfinished.map_or(Change { version, cause, settings: None }, |made| made.change)
     }
 }
 
 impl<H: Host> Member<H> {
-    /// Lets a new release supply the shared paths that nothing else has, in place of a candidate that it replaces.
-    async fn seal(&self, unpacked: &H::Unpacked) -> Result<(), String> {
-        if let Some(trial) = &self.state.trial {
-            self.attempt_task(Task::Secure(trial.release.clone())).await;
-            self.attempt_task(Task::Unseed(trial.release.clone())).await;
+    /// Lets the prepared release supply the shared paths that nothing else has, in place of one that it replaces.
+    async fn seal(&self) -> Result<(), String> {
+        if let Some(replaced) = self.linked().filter(|it| !self.is_live(it)) {
+            self.attempt(Task::Secure(replaced.clone())).await;
+            self.attempt(Task::Unseed(replaced.clone())).await;
         }
-        self.host.perform(Task::Seal(unpacked.clone())).await
+        let Some(prepared) = &self.prepared else { return Ok(()) };
+        self.host.perform(Task::Seal(prepared.unpacked.clone())).await
     }
 
-    async fn save_intent(&mut self, purpose: &Purpose, release: &Release) -> Result<(), String> {
-        let mut state = State { is_undraining: false, ..self.state.clone() };
-        if let Some(replaced) = state.trial.take() {
-            self.participation.has_left |= replaced.rollout == self.participation.rollout();
-            self.participation.must_revert = false;
-            state.replaced = Some(replaced.release);
-        } else if state.releases.pending.as_ref() != Some(release) {
-            state.replaced = None;
+    /// Makes the prepared release the current one. The linked one stays on disk, because its workers may still be finishing.
+    fn advance(&mut self, trial: Option<TrialRelease>) {
+        let Some(Prepared { release, .. }) = self.prepared.clone() else { return };
+        let left = self.linked().filter(|it| !self.is_live(it)).cloned();
+        let has_run = self.has_run();
+        self.participation.has_left |= trial.is_none() && self.is_on_own_candidate();
+        self.leaving = None;
+
+        let state = &mut self.state;
+        state.releases.previous.take_if(|previous| previous.dir == release.dir);
+        if has_run {
+            state.replaced = left;
+        } else if trial.is_none() {
+            state.releases.previous = left.or(state.releases.previous.take());
         }
-        if state.releases.pending.as_ref() != Some(release) {
-            state.restarts = 0;
-            // Half of a fix has been linked in place of the live release, and may have workers.
-            let is_half_a_fix =
-                |it: &Release| state.releases.live.is_some() && !self.is_live(it) && self.link.leads_to(it);
-            state.replaced = state.releases.pending.clone().filter(is_half_a_fix).or(state.replaced);
+        if trial.is_none() {
+            state.rejected = None;
+            state.releases.pending = Some(release);
+        } else if state.releases.live.is_some() {
+            state.releases.pending = None;
         }
-        self.participation.interrupt_soak();
-        if let Purpose::Trial(trial, soak) = purpose {
-            state.trial = Some(trial.clone());
-            self.participation.lease = Some(soak.attempt);
+        state.failed_trial.take_if(|failed| trial.as_ref().is_some_and(|it| it.rollout >= failed.rollout));
+        state.trial = trial;
+        state.restarts = 0;
+        state.must_reload = true;
+    }
+
+    /// Returns to the release that ran before the current one, if any. `linked` stays on disk for its workers.
+    async fn retreat(&mut self, linked: Option<Release>) {
+        self.leave_candidate();
+        let base = self.base().cloned();
+        let mut left = linked.filter(|it| Some(it) != base.as_ref());
+        if let Some(unlinked) = self.current().filter(|it| Some(*it) != left.as_ref()) {
+            self.attempt(Task::Unseed(unlinked.clone())).await;
+            // The service has run it, and its symlink has gone since.
+            left = left.or((!self.state.must_reload).then(|| unlinked.clone()));
+        }
+
+        let left = left.or(self.state.releases.previous.take());
+        self.state.must_reload = base.is_some();
+        self.state.releases = DeploymentState { live: self.state.releases.live.take(), previous: left, pending: base };
+        self.state.trial = None;
+        self.state.restarts = 0;
+        self.leaving = None;
+        self.pursuit.inspection_ms = 0;
+    }
+
+    /// Notes that the service must read the current release again.
+    fn repeat(&mut self) {
+        self.state.must_reload = true;
+        if self.state.trial.is_none() {
+            self.state.releases.pending = self.current().cloned();
+        }
+    }
+
+    /// Points the symlink at the current release, and brings the shared directory up to date before the service reads it.
+    async fn swap(&mut self, is_retained: bool) -> Result<(), String> {
+        // A first release is unlinked before its state changes, in which a restart would find nothing left to undo.
+        let release = if self.leaving.is_some() && self.base().is_none() { None } else { self.current().cloned() };
+        let former = self.linked().cloned();
+        drop(self.secure().await);
+        // If the symlink could not be moved away, it cannot be moved back either. A fleet configuration applies with its swap.
+        let is_in_place =
+            release.as_ref().is_some_and(|it| self.link.leads_to(it)) && self.target.source != Source::ConfigFrom;
+        let swapped = if is_in_place { Ok(()) } else { self.host.perform(Task::Swap(release.clone())).await };
+        self.link = self.host.observe().await;
+        swapped?;
+        if release.is_none() {
+            self.retreat(former.clone()).await;
+        }
+        self.reload_failure = None;
+        self.must_prune = true;
+
+        // Again, because the service has kept running.
+        if let Some(former) = former {
+            self.attempt(Task::Secure(former)).await;
+        }
+        if is_retained {
+            drop(self.secure().await);
+            if let Some(rejected) = &self.state.releases.previous {
+                self.attempt(Task::Unseed(rejected.clone())).await;
+            }
         } else {
-            let replaced = state.releases.pending.replace(release.clone());
-            // A first release that has failed is still linked, and may have workers.
-            let failed = replaced.filter(|it| it.dir != release.dir && self.link.leads_to(it) && !self.is_live(it));
-            state.releases.previous = failed.or(state.releases.previous).filter(|it| it.dir != release.dir);
+            self.recovery = Retry::default();
         }
-        match purpose {
-            _ if state == self.state => {}
-            Purpose::Revert => self.insist(state).await,
-            _ => self.save(state).await?,
+        match release {
+            Some(release) if self.is_live(&release) => self.repair(Sharer::Failed).await,
+            // A first release may stay linked even if it fails.
+            Some(_) if !self.has_run() => self.attempt(Task::KeepSeeds).await,
+            Some(_) | None => {}
         }
         Ok(())
     }
 
-    fn log_live(&self, release: &Release) {
-        let deployment = &self.target.deployment;
-        info!("[Deploy] {} v{} is live at {}", deployment.name, release.version, deployment.path.display());
+    async fn note_reload(&mut self) {
+        self.state.must_reload = false;
+        self.reload_failure = None;
+        if let Some(trial) = &mut self.state.trial {
+            trial.soak = trial.soak.or(self.participation.soak);
+        }
+        if self.current().is_some_and(|it| self.is_live(it)) {
+            self.repair(Sharer::Failed).await;
+            self.state.releases.pending = None;
+        }
+        if self.unproven().is_none() {
+            self.recovery = Retry::default();
+        }
     }
 }

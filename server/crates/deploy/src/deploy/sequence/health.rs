@@ -1,281 +1,394 @@
-//! Runs the service's health checks: while a release starts, during its soak, and for as long as it stays.
+//! Runs `health` and `ready`: while a release starts, during its soak, and for as long as it stays.
 //!
-//! A declared service has one check. Converted tables each have their own, and their own result.
+//! A declared service has one check, and each table has its own. They run beside each other and beside the sequence's
+//! rounds, so one that hangs delays nothing else.
 
+use std::fmt;
+use std::future::{pending, poll_fn};
+use std::ops::{Index, IndexMut};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Either, OptionFuture, join, select};
 use grapevine_base::timers::scaled;
-use grapevine_control::wire::deploy_report::{Activity, Health};
+use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::deploy_state::{Phase, ServiceState};
+use grapevine_control::wire::slot::Proof;
+use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 
-use crate::deploy::sequence::guard::{Change, Purpose, Stop};
 use crate::deploy::sequence::host::{Fault, Host};
-use crate::deploy::sequence::{Id, Sequence};
-use crate::deploy::target::Target;
+use crate::deploy::sequence::planner::Found;
+use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::hook::Step;
 
 /// The pause between the checks of a service that is starting is a tenth of the time so far, within these limits.
 const MIN_START_INTERVAL_MS: u64 = 10;
 const MAX_START_INTERVAL_MS: u64 = 1000;
-/// A soak has about this many checks, at intervals within the two limits.
-const CHECKS_PER_SOAK: u64 = 10;
+/// In a soak, it is a tenth of that, within these two.
 const MIN_SOAK_INTERVAL_MS: u64 = 200;
-const CANDIDATE_INTERVAL_MS: u64 = 2000;
+/// Also applies until a change has reached every online machine.
+const WATCH_INTERVAL_MS: u64 = 2000;
 const LIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The previous pass stops counting when a check has run for this long, and for twice as long as the previous one.
 const OVERDUE_MS: u64 = 5000;
-/// How long the workers of a failed release may still answer after the first pass of the release that replaces it.
-const OVERLAP_MS: u64 = 2000;
+/// How often the sequence looks at a running check.
+const GLANCE_MS: u64 = 500;
+/// After a longer gap, as when the peer was suspended, the check's timeout says nothing about the service.
+const MAX_GAP_MS: u64 = 2500;
 
-/// The deployments whose check has failed.
-pub(super) type Failures = Vec<(Id, Fault)>;
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct CheckId(usize);
+
+#[derive(Debug, Default)]
+pub(super) struct Check {
+    pub(super) members: Vec<Id>,
+    pub(super) record: Record,
+    /// The result that the machine reports.
+    pub(super) health: Health,
+    pub(super) found: Found,
+    /// Whether the current change depends on it. An untouched table that was already failing decides nothing.
+    pub(super) decides: bool,
+    /// Until when a failure is only a reason to check again.
+    pub(super) patience_ms: u64,
+    /// When its latest run began and ended. `None` makes the next one due.
+    pub(super) latest_ms: Option<(u64, u64)>,
+    /// When the first run without a result began. Cancelling a run must not renew a pass.
+    unanswered_since_ms: Option<u64>,
+    took_ms: u64,
+    /// The first and the latest of its consecutive results that show a service without users.
+    down_ms: Option<(u64, u64)>,
+    run: Option<Run>,
+}
+
+/// The stored fingerprints of a check: `passed_check` and `proven_check`.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Record {
+    pub(super) passed: Option<String>,
+    pub(super) proven: Option<String>,
+}
+
+/// The results of `health`, and of `ready` if it has run.
+type Results = (Result<(), Fault>, Option<Result<(), Fault>>);
+
+struct Run {
+    results: Mutex<BoxFuture<'static, Results>>,
+    started_ms: u64,
+    watched_ms: u64,
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Run").finish_non_exhaustive()
+    }
+}
+
+#[expect(clippy::indexing_slicing, reason = "an ID is an index of the checks, which never change")]
+impl<H: Host> Index<CheckId> for Sequence<H> {
+    type Output = Check;
+
+    fn index(&self, id: CheckId) -> &Check {
+        &self.checks[id.0]
+    }
+}
+
+#[expect(clippy::indexing_slicing, reason = "an ID is an index of the checks, which never change")]
+impl<H: Host> IndexMut<CheckId> for Sequence<H> {
+    fn index_mut(&mut self, id: CheckId) -> &mut Check {
+        &mut self.checks[id.0]
+    }
+}
+
+/// Creates the checks, and tells each deployment which one is its own.
+pub(super) fn assign<H: Host>(members: &mut [Member<H>]) -> Vec<Check> {
+    let mut checks: Vec<Check> = Vec::new();
+    for index in 0..members.len() {
+        let (earlier, [member, ..]) = members.split_at_mut(index) else { break };
+        let relative = earlier
+            .iter()
+            .find(|it| it.target.is_declared_with(&member.target) || it.target.is_twin_of(&member.target));
+        member.check = relative.map_or(CheckId(checks.len()), |relative| relative.check);
+        match checks.get_mut(member.check.0) {
+            Some(check) => check.members.push(Id(index)),
+            None => checks.push(Check { members: vec![Id(index)], ..Check::default() }),
+        }
+    }
+    checks
+}
+
+impl Check {
+    /// Kills any run, and makes the next one due.
+    pub(super) fn restart(&mut self) {
+        self.run = None;
+        self.latest_ms = None;
+    }
+
+    /// Makes an earlier pass stop counting.
+    pub(super) fn doubt(&mut self) {
+        self.health = self.health.clone().max(Health::Unknown);
+    }
+
+    fn is_overdue(&self, now_ms: u64) -> bool {
+        self.unanswered_since_ms.is_some_and(|since_ms| now_ms >= since_ms + OVERDUE_MS.max(2 * self.took_ms))
+    }
+}
 
 impl<H: Host> Sequence<H> {
-    /// Returns whether the service runs the deployment's linked release, as far as that is known.
-    pub(super) fn is_checked(&self, id: Id) -> bool {
-        self[id].is_active() && !self.is_superseded(id)
+    /// Returns the deployment in whose release the service's command of `step` runs for `id`. That is its first name, at the
+    /// path that the service uses, unless that has another command.
+    pub(super) fn runner(&self, id: Id, step: Step) -> Id {
+        let own = &self[id].target;
+        let is_same = |it: &Id| {
+            self[*it].target.program(step) == own.program(step) && self[*it].target.probe(step) == own.probe(step)
+        };
+        let used = self.family(id).filter(|it| self[*it].is_in_use() && !self.is_superseded(*it));
+        let first = self.family(id).next().map(|first| self[first].key);
+        let lead = used.clone().filter(is_same).find(|it| Some(self[*it].key) == first);
+        lead.or_else(|| used.clone().find(|it| *it == id))
+            .or_else(|| used.clone().find(|it| self[*it].has_run()))
+            .unwrap_or(id)
     }
 
-    /// Returns whether the name is linked at its new path.
-    pub(super) fn is_superseded(&self, id: Id) -> bool {
-        self[id].target.removal.is_some() && self.twins(id).into_iter().any(|twin| self[twin].is_in_use())
+    /// Returns the checks that can run, each with the deployment that runs it. Before its first reload, a service is checked
+    /// only to learn whether it is new, or to undo a drain.
+    pub(super) fn running_checks(&self) -> impl Iterator<Item = (CheckId, Id)> + use<'_, H> {
+        let is_early = !self.members.iter().any(Member::is_active)
+            && (self.state != ServiceState::default() || (self.may_be_new() && self.is_paced()));
+        self.checks.iter().enumerate().filter_map(move |(index, Check { members, .. })| {
+            let can_run = if is_early {
+                members.iter().all(|id| self[*id].workplace().is_some())
+            } else {
+                members.iter().any(|id| self[*id].is_active())
+            };
+            let runner = self.runner(*members.first()?, Step::Health);
+            (can_run && self[runner].workplace().is_some()).then_some((CheckId(index), runner))
+        })
     }
 
-    /// Returns the deployment in whose release the check of `id` runs.
-    pub(super) fn judge(&self, id: Id) -> Id {
-        let first = self.family(id).next().unwrap_or(id);
-        let present = self.family(id).find(|other| self[*other].is_in_use() && !self.is_superseded(*other));
-        self.lead(id, |target| target.health == self[first].target.health).or(present).unwrap_or(id)
+    /// Returns the running checks that the current change depends on, or else all.
+    pub(super) fn deciding_checks(&self) -> Vec<(CheckId, Id)> {
+        let (deciding, others): (Vec<_>, _) = self.running_checks().partition(|(check, _)| self[*check].decides);
+        if deciding.is_empty() { others } else { deciding }
     }
 
-    /// Returns the service's first name at the path that the service uses, if it `has_command`. The service's commands run
-    /// in that release, whichever name changes.
-    pub(super) fn lead(&self, id: Id, has_command: impl Fn(&Target) -> bool) -> Option<Id> {
-        let name = self[self.family(id).next()?].target.name();
-        let mut paths = self.family(id).filter(|other| self[*other].target.name() == name);
-        paths.find(|it| self[*it].is_in_use() && !self.is_superseded(*it) && has_command(&self[*it].target))
+    pub(super) fn found(&self) -> Found {
+        self.deciding_checks().into_iter().map(|(check, _)| self[check].found).min().unwrap_or_default()
     }
 
-    /// Returns whether the check of `id` has never passed. A former path is judged by its service's new check.
-    pub(super) fn is_unproven(&self, id: Id) -> bool {
-        self[id].is_check_unproven() || (self[id].target.removal.is_some() && self[self.judge(id)].is_check_unproven())
+    /// Returns whether the check is new, and has yet to pass where its predecessor did.
+    pub(super) fn is_unproven(&self, check: CheckId) -> bool {
+        let runner = self[check].members.first().map(|first| &self[self.runner(*first, Step::Health)]);
+        self[check].record.passed.as_ref().zip(runner).is_some_and(|(passed, it)| *passed != it.health_fingerprint)
     }
 
-    /// Returns whether a change of `id` needs the check of `other` to pass. A table that was failing before does not count.
-    pub(super) fn must_pass(&self, id: Id, other: Id) -> bool {
-        id == other || self[id].target.is_declared_with(&self[other].target) || self[other].was_passing()
+    pub(super) fn was_passing(&self, check: CheckId) -> bool {
+        self[check].record.passed.is_some() && !self.is_unproven(check) && !self[check].is_overdue(self.now_ms())
     }
 
-    /// Tolerates failed checks for the timeout of `id`.
-    pub(super) fn begin_start(&mut self, id: Id) {
-        self.starting_until_ms = self.now_ms().saturating_add(millis(self[id].target.deployment.timeout));
+    /// Finds the checks that the current change depends on.
+    pub(super) fn choose_checks(&mut self) {
+        for check in (0..self.checks.len()).map(CheckId) {
+            self[check].decides = self.was_passing(check) || self[check].members.iter().any(|id| self.is_changing(*id));
+        }
     }
 
-    /// Runs each check of `subjects` once. Fails if it was cancelled.
-    async fn run_checks(&mut self, change: Option<&Change>, subjects: &[Id]) -> Result<Failures, Stop> {
+    /// After a boot, the service may be starting too.
+    pub(super) fn recall_checks(&mut self, is_boot: bool) {
+        for check in &mut self.checks {
+            let states = check
+                .members
+                .iter()
+                .filter_map(|id| self.members.get(id.0))
+                .filter(|it| it.is_in_use())
+                .map(|it| &it.state);
+            check.record.passed = states.clone().find_map(|state| state.passed_check.clone());
+            check.record.proven = states.clone().find_map(|state| state.proven_check.clone());
+        }
+        self.choose_checks();
+        if is_boot {
+            self.begin_start();
+        }
+    }
+
+    /// Gives the deciding checks their `timeout` to pass.
+    pub(super) fn begin_start(&mut self) {
+        let deciding = self.deciding_checks();
+        self.is_starting = self.state.phase != Phase::Serving && !deciding.is_empty();
+        for (check, runner) in deciding {
+            if self[check].decides || self.is_starting {
+                self[check].patience_ms = self.now_ms().saturating_add(millis(self[runner].target.deployment.timeout));
+            }
+        }
+    }
+
+    /// Returns whether every check that has passed before has shown for `timeout` that the service has no users.
+    pub(super) fn is_down(&self) -> bool {
+        let is_down = |(check, runner): (CheckId, Id)| {
+            self[check]
+                .down_ms
+                .is_some_and(|(first, latest)| latest - first >= millis(self[runner].target.deployment.timeout))
+        };
+        self.running_checks().filter(|(_, runner)| self[*runner].target.has_health()).map(is_down).min() == Some(true)
+    }
+
+    /// Checks once more, because the service may have recovered while its release was being unpacked and checked. One that
+    /// hangs does not answer in time, and so stays down.
+    pub(super) async fn is_still_down(&mut self) -> bool {
         let started_ms = self.now_ms();
-        let overdue_ms = *self.unanswered_since_ms.get_or_insert(started_ms) + OVERDUE_MS.max(2 * self.health_took_ms);
-        let mut is_overdue = false;
-        let mut judges: Vec<_> = subjects.iter().map(|id| self.judge(*id)).collect();
-        judges.sort_by_key(|judge| judge.0);
-        judges.dedup();
-        let mut failures = Vec::new();
-        for judge in judges {
-            let Some(release) = self[judge].linked() else { continue };
-            let cancel = async {
-                if self.wait(change, overdue_ms).await.is_ok() {
-                    is_overdue = true;
-                    for id in subjects {
-                        self[*id].host.report(self.report(*id, &self[*id].health.clone().max(Health::Unknown)));
-                    }
-                    drop(self.wait(change, u64::MAX).await);
+        let mut runs: Vec<_> =
+            self.running_checks().filter_map(|(check, runner)| Some((check, runner, self.start(runner)?))).collect();
+        while let Some((check, runner, run)) = runs.pop() {
+            let host = Arc::clone(&self[runner].host);
+            let pause = async {
+                while host.now_ms() < started_ms + WATCH_INTERVAL_MS {
+                    host.changed(host.wanted().revision, started_ms + WATCH_INTERVAL_MS).await;
                 }
             };
-            if let Err(fault) = self[judge].host.run(Step::Health, release, cancel).await {
-                failures.extend(subjects.iter().filter(|id| self.judge(**id) == judge).map(|id| (*id, fault.clone())));
-                if self.proceed(change).is_err() {
-                    break;
-                }
+            if let Either::Left((results, _)) = select(run, pin!(pause)).await {
+                self.note_evidence(check, runner, &results);
             }
         }
-        if is_overdue {
-            self.void_passes(subjects.iter().copied());
-        }
-        if failures.is_empty() {
-            self.health_took_ms = self.now_ms() - started_ms;
-        } else {
-            self.proceed(change)?;
-        }
-        self.unanswered_since_ms = None;
-        Ok(failures)
+        self.is_down()
     }
 
-    /// Checks the service once, undrains it if it has passed, and records each pass.
-    pub(super) async fn probe(&mut self, change: Option<&Change>) -> Result<Failures, Stop> {
-        let started_ms = self.now_ms();
-        // A service may still work after a failed swap or reload. Its users get it back, but the failure stays on record.
-        let drained = self.drained();
-        let is_relevant =
-            |id: Id| self[id].health <= Health::Unknown || change.is_none_or(|it| self.must_pass(it.id, id));
-        let subjects: Vec<_> =
-            self.ids().filter(|id| drained.contains(id) || (self.is_checked(*id) && is_relevant(*id))).collect();
-        let mut failures = self.run_checks(change, &subjects).await?;
-        let has_passed = |id: &Id, failures: &Failures| failures.iter().all(|(failed, _)| failed != id);
-        let is_well = |id: &Id| {
-            let has_evidence =
-                self[*id].is_active() || self[*id].target.has_health() || self[*id].health == Health::Passed;
-            has_evidence && has_passed(id, &failures)
+    fn due_ms(&self, id: CheckId, runner: Id) -> u64 {
+        let check = &self[id];
+        let Some((started_ms, ended_ms)) = check.latest_ms else { return 0 };
+        let target = &self[runner].target;
+        if check.found != Found::Ready && ended_ms < check.patience_ms {
+            let elapsed_ms = millis(target.deployment.timeout).saturating_sub(check.patience_ms - ended_ms);
+            return ended_ms + (elapsed_ms / 10).clamp(MIN_START_INTERVAL_MS, MAX_START_INTERVAL_MS);
+        }
+
+        let is_watched =
+            |it: &Member<H>| it.state.trial.is_some() || it.state.made.is_some_and(|made| made.proof != Proof::Settled);
+        let is_urgent = self.state.slot.is_some()
+            || self.is_drained()
+            || check.down_ms.is_some()
+            || self.members.iter().any(is_watched);
+        let usual_ms = if target.has_health() { millis(scaled(LIVE_INTERVAL)) } else { u64::MAX };
+        let routine_ms = ended_ms.saturating_add(if is_urgent { usual_ms.min(WATCH_INTERVAL_MS) } else { usual_ms });
+
+        let soaks = self.members.iter().filter_map(Member::soak_ms).chain([self.state.soak_ms]).filter(|it| *it > 0);
+        let in_soak = |soak_ms: u64| {
+            let end_ms = Some(self.well_since_ms? + soak_ms).filter(|end_ms| started_ms < *end_ms)?;
+            Some(end_ms.min(ended_ms + (soak_ms / 10).max(MIN_SOAK_INTERVAL_MS)))
         };
-        let first = change.map(|it| it.id).or(subjects.first().copied());
-        if let Some(first) = first
-            && self.members.iter().any(|member| member.state.must_undrain)
-            && drained.iter().all(is_well)
-        {
-            if let Some(Change { id, purpose: Purpose::Version, .. }) = change {
-                self[*id].amend(|state| state.is_undraining = true).await;
-            }
-            if let Err(fault) = self.undrain(first, None).await {
-                self.proceed(change)?;
-                failures.extend(drained.into_iter().map(|id| (id, fault.clone())));
-            }
-        }
-        failures.retain(|(id, _)| self.is_checked(*id));
-        for id in subjects {
-            if self.is_checked(id) && has_passed(&id, &failures) {
-                self.note_pass(id).await;
-            }
-        }
-        for id in self.ids() {
-            let is_well = failures.iter().all(|(failed, _)| !self.must_pass(id, *failed));
-            let is_held = self.is_held();
-            let passed_ms = if change.is_some() { self.now_ms() } else { started_ms };
-            self[id].advance_soak((is_well && !is_held).then_some(passed_ms)).await;
-        }
-        if failures.is_empty() {
-            let has_candidate = self.members.iter().any(|member| member.state.trial.is_some());
-            let is_trial = change.map_or(has_candidate, |it| matches!(it.purpose, Purpose::Trial(..)));
-            self.starting_until_ms = self.starting_until_ms.min(self.now_ms() + if is_trial { 0 } else { OVERLAP_MS });
-        }
-        self.schedule_health();
-        Ok(failures)
+        soaks.filter_map(in_soak).fold(routine_ms, u64::min)
     }
 
-    async fn note_pass(&mut self, id: Id) {
-        let member = &mut self[id];
-        member.health = Health::Passed;
-        if member.target.health.is_some() {
-            let fingerprint = member.health_fingerprint.clone();
-            member.amend(|state| state.passed_check = Some(fingerprint)).await;
+    /// Lets the checks without a command pass, and doubts those that are overdue.
+    pub(super) fn review_checks(&mut self) {
+        // No result will come, as when something else has taken the symlink's place.
+        if (self.is_starting || self.state.slot.is_some()) && self.running_checks().next().is_none() {
+            self.give_up();
         }
-        // A release that has stayed linked works once its service does, whichever name has completed that.
-        if member.activity == Activity::Idle
-            && member.state.trial.is_none()
-            && let Some(release) = member.state.releases.pending.clone().filter(|pending| !member.is_live(pending))
-        {
-            self.accept(id, release).await;
-            self[id].pursuit.restart();
-        }
-    }
 
-    /// An overdue check, or a failure of a service that is starting, decides nothing. But an earlier pass no longer counts.
-    fn void_passes(&mut self, ids: impl Iterator<Item = Id>) {
-        for id in ids {
-            self[id].health = self[id].health.clone().max(Health::Unknown);
-        }
-    }
-
-    async fn note_failures(&mut self, failures: Failures) {
-        for (id, fault) in failures {
-            self[id].health = Health::Unhealthy(fault.headline);
-            if !self.is_unproven(id) {
-                self[id].amend(|state| state.passed_check = None).await;
-            }
-        }
-    }
-
-    fn schedule_health(&mut self) {
         let now_ms = self.now_ms();
-        let due_ms = |id: Id| {
-            let member = &self[id];
-            match (member.state.trial.as_ref(), member.participation.soak_end_ms) {
-                (Some(trial), Some(end_ms)) => {
-                    let interval_ms = trial.soak.map_or(0, |soak| soak.duration_ms / CHECKS_PER_SOAK);
-                    end_ms.min(now_ms + interval_ms.clamp(MIN_SOAK_INTERVAL_MS, CANDIDATE_INTERVAL_MS))
-                }
-                (Some(_), None) => now_ms + CANDIDATE_INTERVAL_MS,
-                _ if member.target.has_health() || member.state.must_undrain => now_ms + millis(scaled(LIVE_INTERVAL)),
-                _ => u64::MAX,
-            }
-        };
-        self.health_due_ms = self.ids().map(due_ms).fold(u64::MAX, u64::min);
-    }
-
-    /// Repeats the checks until they pass, or the deployment's timeout is over.
-    pub(super) async fn await_health(&mut self, change: &Change) -> Result<(), Stop> {
-        let started_ms = self.now_ms();
-        loop {
-            let mut failures = self.probe(Some(change)).await?;
-            self.void_passes(failures.iter().map(|(id, _)| *id));
-            self.publish();
-            failures.retain(|(id, _)| self.must_pass(change.id, *id));
-            failures.sort_by_key(|(id, _)| *id != change.id);
-            let Some((failed, fault)) = failures.first() else { return Ok(()) };
-            let now_ms = self.now_ms();
-            let elapsed_ms = now_ms - started_ms;
-            if elapsed_ms < millis(self[change.id].target.deployment.timeout) {
-                let pause_ms = (elapsed_ms / 10).clamp(MIN_START_INTERVAL_MS, MAX_START_INTERVAL_MS);
-                self.wait(Some(change), now_ms + pause_ms).await?;
-            } else if matches!(change.purpose, Purpose::Revert) {
-                // There is nothing to return to, and the cause may be elsewhere.
-                self.note_failures(failures).await;
-                return Ok(());
-            } else {
-                return Err(self.blame(change.id, *failed, fault));
+        for (check, runner) in self.running_checks().collect::<Vec<_>>() {
+            if self[check].is_overdue(now_ms) {
+                self[check].doubt();
+                self[check].found = self[check].found.min(Found::Nothing);
+            } else if !self[runner].target.has_health() && now_ms >= self.due_ms(check, runner) {
+                self.note_results(check, runner, now_ms, (Ok(()), None));
             }
         }
     }
 
-    /// Names the table whose check has failed, unless that is the check of `id`.
-    fn blame(&self, id: Id, failed: Id, fault: &Fault) -> Stop {
-        let other = if self.judge(id) == self.judge(failed) { None } else { Some(self[failed].target.name()) };
-        Stop::Failed(format!("{}{}", other.map(|name| format!("{name}: ")).unwrap_or_default(), fault.message))
+    fn start(&self, runner: Id) -> Option<BoxFuture<'static, Results>> {
+        let host = Arc::clone(&self[runner].host);
+        let release = self[runner].workplace()?.clone();
+        let runs_ready =
+            self[runner].target.ready.is_some() && (self.state.phase >= Phase::Undrained || !self.is_starting);
+        Some(Box::pin(async move {
+            let ready = OptionFuture::from(runs_ready.then(|| host.run(Step::Ready, &release, pending())));
+            join(host.run(Step::Health, &release, pending()), ready).await
+        }))
     }
 
-    /// Checks the service if that is due. Returns `false` if the result is still open.
-    pub(super) async fn watch_health(&mut self) -> bool {
-        if self.now_ms() < self.health_due_ms {
-            return true;
+    /// Runs the checks that are due, until one ends, an input changes or `until_ms` has come.
+    pub(super) async fn run_checks(&mut self, mut until_ms: u64) {
+        let now_ms = self.now_ms();
+        let running: Vec<_> = self.running_checks().collect();
+        for &(check, runner) in &running {
+            let due_ms = self.due_ms(check, runner);
+            if self[check].run.is_none() && now_ms >= due_ms && self[runner].target.has_health() {
+                self[check].run =
+                    self.start(runner).map(|it| Run { results: it.into(), started_ms: now_ms, watched_ms: now_ms });
+                self[check].unanswered_since_ms.get_or_insert(now_ms);
+            }
+            until_ms = until_ms.min(if self[check].run.is_some() { now_ms + GLANCE_MS } else { due_ms });
         }
-        // The round that follows has more urgent work.
-        if self.members.iter().any(|member| member.host.wanted().revision != member.seen.revision) {
-            return false;
+
+        let ended = poll_fn(|context| {
+            let poll =
+                |&(check, runner): &(CheckId, Id)| match self[check].run.as_ref()?.results.lock().poll_unpin(context) {
+                    Poll::Ready(results) => Some((check, runner, results)),
+                    Poll::Pending => None,
+                };
+            let ended: Vec<_> = running.iter().filter_map(poll).collect();
+            if ended.is_empty() { Poll::Pending } else { Poll::Ready(ended) }
+        });
+        let ended = select(ended, pin!(self.changed(until_ms).map(|()| Vec::new()))).await.factor_first().0;
+
+        let now_ms = self.now_ms();
+        for check in &mut self.checks {
+            check.run.take_if(|run| now_ms - std::mem::replace(&mut run.watched_ms, now_ms) > MAX_GAP_MS);
         }
-        let Ok(failures) = self.probe(None).await else { return false };
-        if failures.is_empty() {
-            return true;
+        for (check, runner, results) in ended {
+            if let Some(Run { started_ms, .. }) = self[check].run.take() {
+                self.note_results(check, runner, started_ms, results);
+            }
         }
-        if self.now_ms() < self.starting_until_ms {
-            self.void_passes(failures.iter().map(|(id, _)| *id));
-            self.health_due_ms = self.now_ms() + MIN_SOAK_INTERVAL_MS;
-            return false;
-        }
-        match self.suspect(&failures) {
-            Some((id, stop)) => self.leave_candidate(id, &stop).await,
-            None => self.note_failures(failures).await,
-        }
-        true
     }
 
-    /// Returns the candidate that a failure counts against: that of the latest trial. A check that has never passed counts
-    /// against none.
-    fn suspect(&self, failures: &Failures) -> Option<(Id, Stop)> {
-        let accuse = |id: Id| {
-            let trial = self[id].state.trial.as_ref()?;
-            let counts = |(failed, _): &&(Id, Fault)| self.must_pass(id, *failed) && !self.is_unproven(*failed);
-            let (failed, fault) = failures.iter().find(counts)?;
-            Some(((self[id].participation.began_ms, trial.rollout), id, self.blame(id, *failed, fault)))
+    /// A check that merely fails is no evidence that the service is down, because it may still be serving.
+    fn note_evidence(&mut self, id: CheckId, runner: Id, (health, ready): &Results) {
+        let (has_passed, is_down) = match ready {
+            Some(ready) => (ready.is_ok(), ready.is_err()),
+            None if self[runner].target.ready.is_some() => return,
+            None => (health.is_ok(), health.as_ref().is_err_and(|fault| fault.is_refused)),
         };
-        let (_, id, stop) = self.ids().filter_map(accuse).max_by_key(|(began, ..)| *began)?;
-        (!self.is_held()).then_some((id, stop))
+        let now_ms = self.now_ms();
+        let fingerprint = Some(self[runner].health_fingerprint.clone());
+        let check = &mut self[id];
+        let first_ms = check.down_ms.map_or(now_ms, |(first_ms, _)| first_ms);
+        check.down_ms = (is_down && check.record.proven == fingerprint).then_some((first_ms, now_ms));
+        if has_passed {
+            check.record.proven = fingerprint;
+        }
+    }
+
+    fn note_results(&mut self, id: CheckId, runner: Id, started_ms: u64, results: Results) {
+        self.note_evidence(id, runner, &results);
+        let target = &self[runner].target;
+        let is_undrained = self.state.phase >= Phase::Undrained;
+        // Without a command, only a reload can show that the service works.
+        let is_unknown = !target.has_health() && self.family(runner).any(|it| self[it].reload_failure.is_some());
+        let (found, fault) = match results {
+            (Err(fault), _) => (Found::Failure, Some(fault)),
+            (Ok(()), Some(Err(fault))) if is_undrained => {
+                (Found::Healthy, Some(Fault { headline: format!("ready: {}", fault.headline), ..fault }))
+            }
+            (Ok(()), _) if is_unknown => (Found::Failure, None),
+            (Ok(()), _) => (if is_undrained || target.ready.is_none() { Found::Ready } else { Found::Healthy }, None),
+        };
+
+        let now_ms = self.now_ms();
+        let check = &mut self[id];
+        check.found = found;
+        check.latest_ms = Some((started_ms, now_ms));
+        check.unanswered_since_ms = None;
+        if found == Found::Ready {
+            check.took_ms = now_ms - started_ms;
+        }
+        match fault {
+            Some(fault) => self.note_failure(id, fault),
+            None if found == Found::Ready => self.note_pass(id, runner),
+            None => {}
+        }
     }
 }

@@ -11,6 +11,7 @@ use grapevine_control::rollout::participant::{Orders, Participant};
 use grapevine_control::wire::deploy_report::{Activity, Content, Health};
 use grapevine_control::wire::deploy_state::State;
 use grapevine_control::wire::deploy_status::LiveRelease;
+use grapevine_control::wire::slot::ServiceReport;
 use grapevine_control::wire::trial::TrialReport;
 use grapevine_control::wire::turn::{Claim, HoldMark, PolicyRecord};
 use grapevine_tree::unpack::inventory::Drift;
@@ -23,7 +24,7 @@ use shared::wire::update::FileUpdate;
 use crate::hook::Step;
 
 /// One deployment's access to the machine. An error is a message for the operator.
-pub trait Host: Send + Sync {
+pub trait Host: Send + Sync + 'static {
     /// The host's record of a release, from its unpacking until it is live.
     type Unpacked: Debug + Clone + Send + Sync;
 
@@ -36,6 +37,8 @@ pub trait Host: Send + Sync {
     fn next_claim(&self) -> u64;
     /// May repeat the previous report.
     fn report(&self, report: Report);
+    /// Reports the whole service that the deployment belongs to. May repeat the previous report.
+    fn report_service(&self, report: ServiceReport);
     fn observe(&self) -> impl Future<Output = Link> + Send;
     fn load(&self) -> impl Future<Output = Result<State, String>> + Send;
     /// Creates a release in place of any prepared one, and changes nothing that the service can see. `base` supplies the unchanged files.
@@ -53,7 +56,7 @@ pub trait Host: Send + Sync {
     /// Compares a release with its content, or without `goal`, with its recorded metadata.
     fn drift(&self, live: &Release, goal: Option<&Goal>) -> impl Future<Output = Result<Option<Drift>, String>> + Send;
     fn perform(&self, task: Task<Self::Unpacked>) -> impl Future<Output = Result<(), String>> + Send;
-    /// Runs a command if the deployment has it, and kills it if `cancel` completes.
+    /// Runs a command if the deployment has it, and kills it if `cancel` completes or the future is dropped.
     fn run(
         &self,
         step: Step,
@@ -87,8 +90,10 @@ pub struct Wanted {
     pub trust: Trust,
     /// Whether the name has a rollout that is open, or aborted and not yet discarded. Known only for a name in `after`.
     pub is_unsettled: bool,
-    /// The name that must be live before a new release.
-    pub awaited: Option<QualifiedName>,
+    /// The names that must be live before a new release.
+    pub awaited: Vec<QualifiedName>,
+    /// Whether the name has no version, or had none when the deployment was added.
+    pub is_unpublished: bool,
     /// Whether the peer is shutting down.
     pub is_stopping: bool,
     /// Whether the service has another definition, with which a new sequence begins once the running change has ended.
@@ -196,6 +201,8 @@ pub struct Fault {
     /// The line of output that is most likely to explain it.
     pub headline: String,
     pub message: String,
+    /// Whether the check is a local URL that refuses connections.
+    pub is_refused: bool,
 }
 
 /// The state of one deployment.
@@ -211,6 +218,8 @@ pub struct Report {
     pub drift: Option<Drift>,
     pub outcome: Option<Outcome>,
     pub trial: Option<TrialReport>,
+    /// Whether it is a former path, and `trial` does not count.
+    pub is_bystander: bool,
     pub claim: Claim,
     pub hold: HoldMark,
     pub policy: Option<Box<PolicyRecord>>,
@@ -237,7 +246,7 @@ pub struct Report {
 /// How the linked release relates to the deployment's definition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Fit {
-    /// The sequence has yet to look, and to check the service's health.
+    /// The sequence has yet to look.
     #[default]
     Unknown,
     Current,
@@ -264,4 +273,6 @@ pub(super) struct Prepared<U> {
     pub(super) goal: Goal,
     pub(super) release: Release,
     pub(super) unpacked: U,
+    /// Whether the service has had time to write to it.
+    pub(super) has_waited: bool,
 }

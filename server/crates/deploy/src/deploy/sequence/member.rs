@@ -1,128 +1,104 @@
-//! One deployment in a service's sequence, with its releases and its saved state.
+//! One deployment in a service's sequence, with its releases.
 
 use std::sync::Arc;
 
-use grapevine_control::wire::deploy_report::{Activity, Health};
-use grapevine_control::wire::deploy_state::{State, TrialStep};
-use grapevine_tree::unpack::inventory::Drift;
+use grapevine_control::wire::deploy_report::Activity;
+use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::unpack::links::Sharer;
 use shared::wire::deployment::{DeploymentState, Release};
-use tracing::warn;
+use shared::wire::status::NameKey;
+use tracing::{info, warn};
 
-use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, Repair, RoomRequest, Task, Wanted};
+use crate::deploy::sequence::health::CheckId;
+use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, Repair, Report, RoomRequest, Task, Wanted};
+use crate::deploy::sequence::planner::Duty;
 use crate::deploy::sequence::trial::Participation;
-use crate::deploy::sequence::turn::Turn;
-use crate::deploy::sequence::version::Pursuit;
+use crate::deploy::sequence::version::{Pursuit, Retry};
 use crate::deploy::target::Target;
 
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub struct Member<H: Host> {
-    pub(super) host: H,
+    pub(super) host: Arc<H>,
     pub(super) target: Arc<Target>,
+    pub(super) key: NameKey,
+    pub(super) check: CheckId,
     pub(super) health_fingerprint: String,
+    pub(super) life: Life,
     /// The inputs that the current round began with.
     pub(super) seen: Wanted,
     pub(super) state: State,
+    /// The state on the disk. A full disk must not prevent a revert, so it can be out of date.
+    pub(super) saved: State,
     /// The result of the latest reading of the state.
     pub(super) loaded: Result<(), String>,
-    pub(super) has_loaded: bool,
-    /// Whether `state` is newer than the disk's, as after a revert on a full disk.
-    is_unsaved: bool,
     pub(super) link: Link,
     pub(super) activity: Activity,
-    /// Of the linked release.
-    pub(super) health: Health,
-    pub(super) is_reloading: bool,
-    /// Whether this sequence has reloaded the service with the linked release.
-    pub(super) is_reloaded: bool,
-    /// Whether an earlier sequence has left a change unfinished, whose reload has yet to be repeated.
-    pub(super) is_resumed: bool,
-    pub(super) drift: Option<Drift>,
-    pub(super) turn: Turn,
+    /// Set once it must leave its current release.
+    pub(super) leaving: Option<Duty>,
+    /// Whether its first release stays linked if it fails, because the service does not work without it either.
+    pub(super) stays_linked: bool,
+    /// The attempts to do its duty.
+    pub(super) recovery: Retry,
+    /// Why the service could not be reloaded with the linked release.
+    pub(super) reload_failure: Option<String>,
     pub(super) prepared: Option<Prepared<H::Unpacked>>,
+    /// The release that was prepared last, until it is pruned. `undrain` may have no other to run in.
+    discarded: Option<Release>,
     pub(super) pursuit: Pursuit,
     pub(super) participation: Participation,
     /// The directory of a retained release that cannot be used again.
     pub(super) spoiled: Option<String>,
-    /// Whether the repair of the live release waits for the latest version to be downloaded again.
-    awaits_source: bool,
     pub(super) must_prune: bool,
-    handled_room: Option<RoomRequest>,
-    /// Whether a removed deployment has done what it must, apart from undraining.
-    pub(super) has_retired: bool,
-    /// Why its service could not be stopped.
-    pub(super) stop_failure: Option<String>,
+    pub(super) handled_room: Option<RoomRequest>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Life {
+    /// The peer has just started, or the deployment is new. Its state has yet to be read.
+    Booting,
+    /// It has had another definition. Its state has yet to be read.
+    Redefined,
+    Running,
+    Ended,
 }
 
 impl<H: Host> Member<H> {
-    /// `pushes` is that of the latest report of an earlier sequence.
-    pub fn new(host: H, target: Arc<Target>, pushes: u64) -> Self {
+    /// `former` is its last report in an earlier sequence of this process.
+    pub fn new(host: H, target: Arc<Target>, former: Option<Report>) -> Self {
         Self {
-            host,
-            health: if target.has_health() { Health::Unknown } else { Health::Passed },
+            host: Arc::new(host),
+            key: target.name().key(),
+            check: CheckId::default(),
             health_fingerprint: target.health_fingerprint(),
             target,
+            life: if former.is_some() { Life::Redefined } else { Life::Booting },
             seen: Wanted::default(),
             state: State::default(),
+            saved: State::default(),
             loaded: Ok(()),
-            has_loaded: false,
-            is_unsaved: false,
             link: Link::default(),
             activity: Activity::Idle,
-            is_reloading: false,
-            is_reloaded: false,
-            is_resumed: false,
-            drift: None,
-            turn: Turn::default(),
+            leaving: None,
+            stays_linked: false,
+            recovery: Retry::default(),
+            reload_failure: None,
             prepared: None,
-            pursuit: Pursuit::new(pushes),
-            participation: Participation::default(),
+            discarded: None,
+            pursuit: Pursuit::new(former.as_ref().map_or(0, |report| report.pushes)),
+            participation: Participation::after(former.and_then(|report| report.trial)),
             spoiled: None,
-            awaits_source: false,
-            must_prune: false,
+            must_prune: true,
             handled_room: None,
-            has_retired: false,
-            stop_failure: None,
         }
     }
 
-    /// Reads the symlink and the state. Returns whether that has succeeded for the first time.
-    pub(super) async fn refresh(&mut self) -> bool {
-        self.link = self.host.observe().await;
-        self.loaded = self.load().await;
-        if self.loaded.is_err() || std::mem::replace(&mut self.has_loaded, true) {
-            return false;
-        }
-        let mut state = self.state.clone();
-        state.trial.take_if(|trial| trial.step == TrialStep::Unpacked);
-        // A rejection belongs to the content and the definition together.
-        let fingerprint = self.target.fingerprint();
-        if state.rejected.take_if(|rejection| rejection.configuration != fingerprint).is_some() {
-            state.failed_turn = None;
-        }
-        if self.has_other_name() {
-            state.failed_turn = None;
-            state.policy = None;
-        }
-        if state != self.state {
-            self.insist(state).await;
-        }
-        true
+    /// Returns whether its state has been read, and it has not ended.
+    pub(super) fn is_usable(&self) -> bool {
+        self.life == Life::Running && self.loaded.is_ok()
     }
 
-    async fn load(&mut self) -> Result<(), String> {
-        let state = self.host.load().await?;
-        if self.is_unsaved {
-            self.insist(self.state.clone()).await;
-        } else {
-            self.state = state;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn await_orphan(&mut self) {
-        self.loaded = self.host.perform(Task::AwaitOrphan).await;
+    pub(super) fn timers(&self) -> [u64; 4] {
+        [self.pursuit.inspection_ms, self.pursuit.retry.due_ms, self.recovery.due_ms, self.participation.deadline_ms]
     }
 
     /// Returns whether the releases are those of another name that had this path.
@@ -130,122 +106,81 @@ impl<H: Host> Member<H> {
         self.state.name.as_ref().is_some_and(|name| *name != self.target.name().to_string())
     }
 
-    pub(super) async fn make_room(&mut self) {
-        let (Some(room), Ok(())) = (self.seen.room, &self.loaded) else { return };
-        // Until a revert has been reloaded, the service still runs the previous release.
-        let may_delete = self.state.releases.pending.is_none();
-        if self.handled_room.replace(room) != Some(room) && room.is_current(self.host.now_ms()) && may_delete {
-            // The download reports a lack of space that remains.
-            drop(self.host.perform(Task::MakeRoom(room)).await);
-            drop(self.load().await);
-        }
-    }
-
     pub(super) async fn prune(&mut self) {
         if std::mem::take(&mut self.must_prune) {
-            // The attempt has reported an unreadable state.
+            self.discarded = None;
+            // The outcome reports an unreadable state.
             drop(self.host.perform(Task::Prune(self.prepared.as_ref().map(|it| it.release.clone()))).await);
         }
     }
 
-    pub(super) async fn save(&mut self, state: State) -> Result<(), String> {
-        self.host.perform(Task::Save(Box::new(state.clone()))).await?;
-        self.state = state;
-        self.is_unsaved = false;
-        Ok(())
-    }
-
-    /// Adopts `state` even if it cannot be saved, because a full disk must not prevent a revert.
-    pub(super) async fn insist(&mut self, state: State) {
-        if self.save(state.clone()).await.is_err() {
-            self.state = state;
-            self.is_unsaved = true;
-        }
-    }
-
-    /// Like [`Self::insist`], for a change that may leave the state as it is.
-    pub(super) async fn amend(&mut self, change: impl FnOnce(&mut State)) {
-        let mut state = self.state.clone();
-        change(&mut state);
-        if state != self.state {
-            self.insist(state).await;
-        }
-    }
-
     /// Performs a task whose failure must not stop the sequence.
-    pub(super) async fn attempt_task(&self, task: Task<H::Unpacked>) {
+    pub(super) async fn attempt(&self, task: Task<H::Unpacked>) {
         if let Err(message) = self.host.perform(task).await {
             warn!("[Deploy] {message}");
         }
     }
 
+    /// Moves what the service has written in the linked release to the shared directory.
+    pub(super) async fn secure(&self) -> Result<(), String> {
+        let Some(linked) = self.linked() else { return Ok(()) };
+        self.host.perform(Task::Secure(linked.clone())).await
+    }
+
     /// Returns the inputs, with a version that is not stored if a retained release has its content.
     pub(super) fn wanted(&self) -> Wanted {
         let mut wanted = self.host.wanted();
-        let unstored = wanted.unstored.take().filter(|goal| self.retained(goal).is_some());
+        let is_linked = |goal: &Goal| {
+            self.seen.version.as_ref() == Some(goal) && self.linked().is_some_and(|it| self.has_content(it, goal))
+        };
+        let unstored = wanted.unstored.take_if(|goal| self.retained(goal).is_some() || is_linked(goal));
         Wanted { version: wanted.version.take().or(unstored), ..wanted }
     }
 
-    /// Returns the release that was live before, if it has the content of the version `goal`.
-    pub(super) fn retained(&self, goal: &Goal) -> Option<&Release> {
+    /// Returns the release that was live before, if it has the content of `goal`.
+    fn retained(&self, goal: &Goal) -> Option<&Release> {
         let DeploymentState { live, previous, .. } = &self.state.releases;
         // One with a higher number has failed.
         let was_live =
             |it: &&Release| live.as_ref().is_some_and(|live| live.file == it.file && live.version > it.version);
         let is_idle = |it: &&Release| !self.link.leads_to(it) && self.spoiled.as_ref() != Some(&it.dir);
-        let previous = previous.as_ref().filter(was_live).filter(is_idle).filter(|it| self.has_content(it, goal));
-        if self.host.wanted().latest.as_ref() == Some(&goal.update) { previous } else { None }
+        previous.as_ref().filter(was_live).filter(is_idle).filter(|it| self.has_content(it, goal))
     }
 
     /// Undoes writes through hard links, and notes if the service must read the live release again.
-    pub(super) async fn repair(&mut self, sharer: Sharer) -> Result<(), String> {
+    pub(super) async fn repair(&mut self, sharer: Sharer) {
         let Repair { has_new_data, result } = self.host.repair(sharer).await;
-        self.awaits_source = result.is_err() && self.host.wanted().version.is_none();
-        self.amend(|state| state.must_reload |= has_new_data).await;
-        result
+        self.pursuit.damage = result.err();
+        self.state.must_reload |= has_new_data;
     }
 
-    /// Returns whether that version has arrived since.
-    pub(super) fn can_repair(&self) -> bool {
-        self.awaits_source && self.state.trial.is_none() && self.host.wanted().version.is_some()
-    }
-
-    /// Returns the release of `goal`, and unpacks it unless that has been done.
-    pub(super) async fn prepare(&mut self, goal: &Goal) -> Result<Prepared<H::Unpacked>, String> {
-        if let Some(prepared) = self.prepared.clone().filter(|prepared| prepared.goal == *goal) {
-            return Ok(prepared);
-        }
+    /// Unpacks `goal` in place of any prepared release. A version may take up the retained release instead.
+    pub(super) async fn prepare(&mut self, goal: Goal, is_candidate: bool) -> Result<(), String> {
         self.discard_prepared();
-        if let Some(retained) = self.retained(goal).cloned() {
-            if let Some(unpacked) = self.host.revive(goal, &retained).await {
-                let release = goal.label(retained);
-                return Ok(self.prepared.insert(Prepared { goal: goal.clone(), release, unpacked }).clone());
+        self.discarded = None;
+        if !is_candidate && let Some(retained) = self.retained(&goal).cloned() {
+            match self.host.revive(&goal, &retained).await {
+                Some(unpacked) => {
+                    self.prepared = Some(Prepared { release: goal.label(retained), goal, unpacked, has_waited: false });
+                }
+                None => self.spoiled = Some(retained.dir),
             }
-            self.spoiled = Some(retained.dir);
+            return Ok(());
         }
-        let DeploymentState { live, pending, .. } = &self.state.releases;
-        let (release, unpacked) = self.host.unpack(goal, live.as_ref().or(pending.as_ref())).await?;
-        Ok(self.prepared.insert(Prepared { goal: goal.clone(), release, unpacked }).clone())
-    }
 
-    /// Takes the release of `goal` in order to change to it. The service may have written to it while it waited.
-    pub(super) async fn take_prepared(
-        &mut self,
-        goal: &Goal,
-        has_waited: bool,
-    ) -> Result<Prepared<H::Unpacked>, String> {
-        let mut prepared = self.prepare(goal).await?;
-        if has_waited && self.host.is_stale(&prepared.unpacked).await {
-            self.discard_prepared();
-            prepared = self.prepare(goal).await?;
-        }
-        self.discard_prepared();
-        Ok(prepared)
+        let DeploymentState { live, pending, .. } = &self.state.releases;
+        let (release, unpacked) = self.host.unpack(&goal, live.as_ref().or(pending.as_ref())).await?;
+        self.prepared = Some(Prepared { goal, release, unpacked, has_waited: false });
+        Ok(())
     }
 
     pub(super) fn discard_prepared(&mut self) {
-        self.prepared = None;
+        self.discarded = self.prepared.take().map(|prepared| prepared.release).or(self.discarded.take());
         self.must_prune = true;
+    }
+
+    pub(super) fn has_content(&self, release: &Release, goal: &Goal) -> bool {
+        (release.content, release.attributes) == (goal.content, self.target.deployment.attributes)
     }
 
     pub(super) fn is_live(&self, release: &Release) -> bool {
@@ -257,47 +192,46 @@ impl<H: Host> Member<H> {
         self.state.releases.live.is_some() || self.state.trial.is_some() || self.state.replaced.is_some()
     }
 
+    /// Returns the release that the symlink should lead to.
+    pub(super) fn current(&self) -> Option<&Release> {
+        let DeploymentState { live, pending, .. } = &self.state.releases;
+        self.state.trial.as_ref().map(|trial| &trial.release).or(pending.as_ref()).or(live.as_ref())
+    }
+
+    /// Returns the current release if it is a version that has yet to pass.
+    pub(super) fn unproven(&self) -> Option<&Release> {
+        self.state.releases.pending.as_ref().filter(|it| self.state.trial.is_none() && !self.is_live(it))
+    }
+
+    /// Returns the release that ran before the current one.
+    pub(super) fn base(&self) -> Option<&Release> {
+        let DeploymentState { live, pending, .. } = &self.state.releases;
+        live.as_ref().or(self.state.trial.as_ref().and(pending.as_ref()))
+    }
+
     pub(super) fn linked(&self) -> Option<&Release> {
         let DeploymentState { live, previous, pending } = &self.state.releases;
-        let candidate = self.state.trial.iter().map(|trial| &trial.release);
-        [live, pending, previous, &self.state.replaced]
-            .into_iter()
-            .flatten()
-            .chain(candidate)
-            .find(|release| self.link.leads_to(release))
+        let known = [live, pending, previous, &self.state.replaced].into_iter().flatten();
+        self.current().into_iter().chain(known).find(|release| self.link.leads_to(release))
     }
 
     /// Returns whether it has a symlink that is not left over from an earlier use of the path.
     pub(super) fn is_in_use(&self) -> bool {
-        self.linked().is_some() && (self.has_run() || self.state.releases.pending.is_some())
+        self.linked().is_some() && self.current().is_some()
     }
 
-    /// Returns whether the service has been reloaded with the linked release.
+    /// Returns whether the service has been asked to run a release of this deployment.
     pub(super) fn is_active(&self) -> bool {
-        let is_settled = |it: &Release| self.is_live(it) && self.state.releases.pending.is_none();
-        self.linked().is_some_and(|it| self.state.trial.is_some() || self.is_reloaded || is_settled(it))
+        self.is_in_use() && (self.has_run() || !self.state.must_reload || self.reload_failure.is_some())
     }
 
-    pub(super) fn is_check_unproven(&self) -> bool {
-        self.state.passed_check.as_ref().is_some_and(|passed| *passed != self.health_fingerprint)
+    /// Returns the release that its commands run in.
+    pub(super) fn workplace(&self) -> Option<&Release> {
+        self.linked().or(self.current()).or(self.prepared.as_ref().map(|it| &it.release)).or(self.discarded.as_ref())
     }
 
-    /// Returns whether the present health check has passed, and has not failed since.
-    pub(super) fn was_passing(&self) -> bool {
-        self.state.passed_check.is_some() && !self.is_check_unproven()
-    }
-
-    /// Begins the message of a failed version with the state of the live release, if that does not work either.
-    pub(super) fn explain(&self, message: String) -> String {
-        let Some(Release { version, .. }) = &self.state.releases.live else { return message };
-        match &self.health {
-            Health::Passed | Health::Unknown => message,
-            Health::Unhealthy(reason) => {
-                format!("the service may be down: v{version} is unhealthy: {reason}\n{message}")
-            }
-            Health::ReloadFailed(reason) => {
-                format!("the service may be down: reloading v{version} fails: {reason}\n{message}")
-            }
-        }
+    pub(super) fn log_live(&self, release: &Release) {
+        let deployment = &self.target.deployment;
+        info!("[Deploy] {} v{} is live at {}", deployment.name, release.version, deployment.path.display());
     }
 }

@@ -1,49 +1,61 @@
-//! Takes part in staged rollouts: prepares a candidate, tries it in its turn, and keeps or leaves it.
+//! Takes part in staged rollouts: prepares a candidate, tries it once that is granted, and keeps or leaves it.
 //!
 //! The live release in the state stays the one to return to until the candidate is promoted.
 
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::participant::Verdict;
-use grapevine_control::wire::deploy_report::Health;
-use grapevine_control::wire::deploy_state::{FailedTrial, Soak, State, TrialRelease, TrialStep};
+use grapevine_control::rollout::participant::{Grant, Verdict};
+use grapevine_control::wire::deploy_report::{Activity, Health};
+use grapevine_control::wire::deploy_state::{Soak, TrialRelease, TrialStep};
 use grapevine_control::wire::trial::{Candidate, Failure, Progress, RolloutId, TrialReport};
-use grapevine_control::wire::turn::Need;
 use shared::format::truncated;
 use shared::ids::FileId;
 use shared::wire::status::MAX_TEXT_BYTES;
 use tracing::{info, warn};
 
-use crate::deploy::sequence::guard::{Change, Purpose, Stop};
-use crate::deploy::sequence::host::{Goal, Host, Prepared, Wanted};
+use crate::deploy::sequence::host::{Goal, Host, Wanted};
+use crate::deploy::sequence::planner::Duty;
 use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::target::Removal;
 
-/// Pause after a failure of `drain` that has kept a withdrawn candidate in place.
-const DRAIN_RETRY_MS: u64 = 10_000;
+/// Time for the server's confirmation after a soak.
+const CONFIRMATION_MS: u64 = 10_000;
 
 /// The deployment's part in the latest rollout that it knows.
 #[derive(Debug, Default)]
 pub(super) struct Participation {
     pub(super) report: Option<TrialReport>,
     last_attempt: u32,
-    /// When that attempt began.
-    pub(super) began_ms: u64,
-    /// The attempt whose grant allows a revert without a turn, and demands one at its deadline.
-    pub(super) lease: Option<u32>,
-    /// Set from the first pass of a soak until its end.
-    pub(super) soak_end_ms: Option<u64>,
-    /// The name for which the prepared candidate waits.
-    pub(super) awaited: Option<QualifiedName>,
+    /// The terms of that attempt.
+    pub(super) soak: Option<Soak>,
+    /// When the candidate must be left, unless a server confirms its trial first.
+    pub(super) deadline_ms: u64,
+    /// A failure that is not reported yet, because the candidate may get another attempt beside other versions.
+    setback: Option<String>,
+    pub(super) has_unpacked: bool,
     /// Whether it will not try the candidate again.
     pub(super) has_left: bool,
-    /// Whether the running candidate has been withdrawn. A later rollout does not change that.
-    pub(super) must_revert: bool,
-    /// When to run `drain` again for that revert.
-    pub(super) drain_due_ms: u64,
 }
 
 impl Participation {
     fn new(file: &FileId, rollout: RolloutId, progress: Progress) -> Self {
-        Self { report: Some(TrialReport { file: file.clone(), rollout, progress }), ..Self::default() }
+        let last_attempt = match progress {
+            Progress::Trying { attempt } | Progress::Healthy { attempt } => attempt,
+            Progress::Failed(Failure { expired, .. }) => expired.unwrap_or(0),
+            Progress::Preparing | Progress::Ready { .. } | Progress::Ended => 0,
+        };
+        let has_left = matches!(progress, Progress::Failed(Failure { expired: None, .. }));
+        Self {
+            report: Some(TrialReport { file: file.clone(), rollout, progress }),
+            last_attempt,
+            has_left,
+            ..Self::default()
+        }
+    }
+
+    /// Keeps the failure of an earlier sequence, whose grant the server no longer counts.
+    pub(super) fn after(former: Option<TrialReport>) -> Self {
+        let failed = former.filter(|it| matches!(it.progress, Progress::Failed(_)));
+        failed.map(|it| Self::new(&it.file, it.rollout, it.progress)).unwrap_or_default()
     }
 
     pub(super) fn rollout(&self) -> RolloutId {
@@ -59,289 +71,307 @@ impl Participation {
             report.progress = progress;
         }
     }
-
-    /// Makes a soak begin again at the next pass. It may then outlast its grant.
-    pub(super) fn interrupt_soak(&mut self) {
-        self.lease = None;
-        self.soak_end_ms = None;
-    }
 }
 
 impl<H: Host> Member<H> {
-    /// Takes up the trial of an earlier sequence.
-    pub(super) fn recall_trial(&mut self) {
-        if let Some(TrialRelease { rollout, release, step, soak, .. }) = &self.state.trial {
-            let progress = match *step {
+    /// Returns whether the machine runs the candidate of the rollout that it reports on.
+    pub(super) fn is_on_own_candidate(&self) -> bool {
+        self.state.trial.as_ref().is_some_and(|trial| trial.rollout == self.participation.rollout())
+    }
+
+    /// Returns whether it is a former path that has no part in the newest rollout. If the latest version is bad, a candidate
+    /// is the only way to complete the move.
+    pub(super) fn is_bystander(&self) -> bool {
+        let has_tried = self.state.trial.is_some() || self.participation.last_attempt > 0;
+        self.target.removal == Some(Removal::Moved) && !has_tried
+    }
+
+    pub(super) fn is_trying(&self) -> bool {
+        self.state.trial.as_ref().is_some_and(|trial| trial.step == TrialStep::Trying)
+    }
+
+    /// Returns the soak that the candidate has yet to complete.
+    pub(super) fn soak_ms(&self) -> Option<u64> {
+        Some(self.state.trial.as_ref().filter(|trial| trial.step == TrialStep::Trying)?.soak?.duration_ms)
+    }
+
+    /// A soak that begins late, or again, may outlast its grant.
+    pub(super) fn begin_soak(&mut self) {
+        let end_ms = self.soak_ms().map_or(0, |soak_ms| self.host.now_ms() + soak_ms + CONFIRMATION_MS);
+        self.participation.deadline_ms = self.participation.deadline_ms.max(end_ms);
+    }
+
+    /// Returns the version that has ended the rollout of the running candidate.
+    pub(super) fn successor(&self) -> Option<&Goal> {
+        let trial = self.state.trial.as_ref()?;
+        self.seen.version.as_ref().filter(|it| it.update.file != trial.release.file || it.update.version > trial.base)
+    }
+
+    /// Returns the candidate that it may still try.
+    fn candidate(&self) -> Option<&Candidate> {
+        let Participation { has_left, setback, .. } = &self.participation;
+        let may_try = !has_left && self.target.removal.is_none() && (setback.is_some() || !self.is_on_own_candidate());
+        self.seen.participant.candidate().filter(|it| {
+            may_try && self.seen.participant.is_open(it.rollout) && it.rollout == self.participation.rollout()
+        })
+    }
+
+    /// Returns that candidate once it is stored, and the version before it has arrived or cannot.
+    pub(super) fn offer(&self) -> Option<&Goal> {
+        let Candidate { update, base, .. } = self.candidate()?;
+        let Wanted { latest, version, is_stalled, candidate, .. } = &self.seen;
+        let has_base = latest.as_ref().is_some_and(|it| it.file == update.file && it.version == *base)
+            && (version.is_some() || *is_stalled);
+        candidate.as_ref()?.as_ref().ok().filter(|goal| has_base && *goal.update == *update)
+    }
+
+    pub(super) fn has_new_offer(&self) -> bool {
+        !self.participation.has_unpacked && self.offer().is_some()
+    }
+
+    /// Gives up the rollout that the machine reports on. After an `expired` attempt, it may get another grant.
+    pub(super) fn fail_trial(&mut self, reason: &str, expired: Option<u32>) {
+        warn!("[Deploy] leaving the candidate for {}: {}", self.target.name(), headline(reason));
+        self.participation.has_left = expired.is_none();
+        self.participation.last_attempt = expired.unwrap_or(self.participation.last_attempt);
+        self.participation.setback = None;
+        self.participation.set_progress(failure(reason, expired));
+    }
+
+    /// Notes that the running candidate has failed, which may be that of an earlier rollout.
+    pub(super) fn fail_candidate(&mut self, reason: &str, may_retry: bool) {
+        match (self.is_on_own_candidate(), may_retry && self.is_trying()) {
+            (true, true) => self.participation.setback = Some(reason.to_owned()),
+            (true, false) => self.fail_trial(reason, None),
+            (false, _) => {}
+        }
+    }
+
+    pub(super) fn leave_candidate(&mut self) {
+        if let Some(reason) = self.participation.setback.take() {
+            self.fail_trial(&reason, None);
+        } else if self.is_on_own_candidate() && !matches!(self.participation.progress(), Some(Progress::Failed(_))) {
+            warn!("[Deploy] leaving the candidate for {}: the rollout has ended", self.target.name());
+            self.participation.has_left = true;
+        }
+    }
+
+    pub(super) fn decline(&mut self) {
+        let grant = self.seen.participant.grant(self.participation.rollout(), 0, 0);
+        self.fail_trial("its service has recovered, and needs a turn", grant.map(|grant| grant.attempt));
+    }
+
+    /// Notes that the deployment no longer runs a candidate that it has failed or left, once that is so.
+    fn note_return(&mut self) {
+        let is_astray =
+            self.state.releases.previous.as_ref().is_some_and(|failed| self.link.leads_to(failed)) && self.has_run();
+        if is_astray || self.activity == Activity::Reverting || self.is_on_own_candidate() {
+            return;
+        }
+        let progress = match (self.participation.progress(), self.participation.has_left) {
+            (Some(Progress::Failed(failure @ Failure { expired: None, .. })), _)
+            | (Some(Progress::Failed(failure)), false) => {
+                Progress::Failed(Failure { is_reverted: true, ..failure.clone() })
+            }
+            // The server ignores an expiry once it has granted another attempt.
+            (_, true) => Progress::Ended,
+            (_, false) => return,
+        };
+        self.participation.set_progress(progress);
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// Takes up the trial of an earlier sequence. The clock of its grant is gone, so it gets the same time again.
+    pub(super) fn recall_trial(&mut self, id: Id) {
+        let deadline_ms = self.now_ms().saturating_add(self.budget_ms()).saturating_add(CONFIRMATION_MS);
+        let member = &mut self[id];
+        let trial = member.state.trial.clone();
+        let failed = member
+            .state
+            .failed_trial
+            .as_ref()
+            .filter(|it| trial.as_ref().is_none_or(|trial| trial.rollout == it.rollout));
+        if let Some(failed) = failed {
+            if failed.rollout > member.participation.rollout() {
+                member.participation = Participation::new(
+                    &failed.rejection.file,
+                    failed.rollout,
+                    failure(&failed.rejection.message, None),
+                );
+            }
+            member.leaving = member.leaving.or(trial.map(|_| Duty::Revert));
+        } else if let Some(TrialRelease { rollout, release, step, soak, .. }) = trial {
+            let progress = match step {
                 TrialStep::Confirmed { attempt } => Progress::Healthy { attempt },
                 TrialStep::Unpacked | TrialStep::Trying => {
                     Progress::Trying { attempt: soak.map_or(0, |it| it.attempt) }
                 }
             };
-            self.participation = Participation::new(&release.file, *rollout, progress);
-        } else if let Some(FailedTrial { rollout, rejection, .. }) = &self.state.failed_trial {
-            let participation = Participation::new(&rejection.file, *rollout, failure(&rejection.message, None));
-            self.participation = Participation { has_left: true, ..participation };
-        }
-    }
-
-    /// Counts a check that began at `passed_ms` towards the soak. Without one, the soak begins again.
-    pub(super) async fn advance_soak(&mut self, passed_ms: Option<u64>) {
-        let soaking = self.state.trial.as_ref().filter(|trial| trial.step == TrialStep::Trying);
-        let Some((Soak { attempt, duration_ms }, passed_ms)) = soaking.and_then(|trial| trial.soak).zip(passed_ms)
-        else {
-            return self.participation.soak_end_ms = None;
-        };
-        let first_ms = if duration_ms == 0 { passed_ms } else { self.host.now_ms().saturating_add(duration_ms) };
-        if passed_ms >= *self.participation.soak_end_ms.get_or_insert(first_ms) {
-            // Saved first, because the server may promote the candidate as soon as it hears of this.
-            self.amend(|state| state.trial.iter_mut().for_each(|it| it.step = TrialStep::Confirmed { attempt })).await;
-            self.participation.soak_end_ms = None;
-            if self.is_on_own_candidate() {
-                self.participation.set_progress(Progress::Healthy { attempt });
+            if rollout >= member.participation.rollout() {
+                member.participation =
+                    Participation { deadline_ms, ..Participation::new(&release.file, rollout, progress) };
+            }
+            if step == TrialStep::Trying && soak.is_none() {
+                self.reject(id, "the peer restarted during its trial");
             }
         }
     }
 
-    fn lease_verdict(&self) -> Option<Verdict> {
-        let (trial, attempt) = self.state.trial.as_ref().zip(self.participation.lease)?;
-        Some(self.host.wanted().participant.verdict(trial.rollout, attempt, self.host.now_ms()))
+    /// Returns the grant with which the offered candidate may be tried in this round.
+    pub(super) fn grant(&self, id: Id) -> Option<Grant> {
+        let Member { participation, seen, .. } = &self[id];
+        let used = participation.last_attempt.saturating_sub(participation.setback.is_some().into());
+        // The server withdraws the grant of a name whose former path is leaving the rollout.
+        let can_try = self[id].offer().is_some()
+            && self.missing(id).is_empty()
+            && self.twins(id).all(|it| self[it].is_bystander());
+        if can_try { seen.participant.grant(participation.rollout(), used, self.round_ms) } else { None }
     }
 
-    /// Returns when the candidate must be left, unless a server confirms its trial first.
-    pub(super) fn lease_end_ms(&self) -> u64 {
-        match self.lease_verdict() {
-            Some(Verdict::Until(deadline_ms)) => deadline_ms,
-            Some(Verdict::Expired) => 0,
-            Some(_) | None => u64::MAX,
-        }
+    pub(super) fn is_granted(&self, id: Id) -> bool {
+        self.grant(id).is_some()
     }
 
-    /// Returns whether the machine runs the candidate of the rollout that it reports on.
-    fn is_on_own_candidate(&self) -> bool {
-        self.state.trial.as_ref().is_some_and(|trial| trial.rollout == self.participation.rollout())
-    }
-
-    pub(super) fn is_offered(&self, goal: &Goal) -> bool {
-        self.host.wanted().candidate.is_some_and(|candidate| candidate.as_ref() == Ok(goal))
-    }
-
-    /// Returns whether the version before the candidate has had its attempt, or cannot have one now.
-    fn has_base(&self, candidate: &Candidate, wanted: &Wanted) -> bool {
-        let latest = wanted.latest.as_ref().filter(|it| it.file == candidate.update.file);
-        let is_handled = self.pursuit.outcome.as_ref().map(|outcome| &outcome.update) == latest;
-        latest.is_some_and(|it| it.version == candidate.base)
-            && (is_handled || wanted.is_stalled || self.pursuit.is_waiting)
-            && !(wanted.is_stopping || wanted.is_outdated)
-    }
-
-    /// Gives up the rollout that the machine reports on. After an expiry, it may get another grant.
-    fn end_participation(&mut self, stop: &Stop) {
-        let (reason, expired) = match stop {
-            Stop::Failed(reason) => (Some(reason.as_str()), None),
-            Stop::Expired(attempt) => (Some("no server confirmed its trial in time"), Some(*attempt)),
-            Stop::Cancelled => (None, None),
-            Stop::Interrupted => return,
-        };
-        let headline = reason.map_or("the rollout has ended", headline);
-        warn!("[Deploy] leaving the candidate for {}: {headline}", self.target.deployment.name);
-        self.participation.has_left = expired.is_none();
-        if let Some(reason) = reason {
-            self.participation.set_progress(failure(reason, expired));
-        }
-    }
-}
-
-impl<H: Host> Sequence<H> {
-    /// Promotes or reverts the running candidate, if its time has come. Other content replaces it directly.
-    pub(super) async fn settle_trial(&mut self, id: Id) {
-        let (Some(trial), Ok(())) = (self[id].state.trial.clone(), &self[id].loaded) else { return };
-        if trial.step == TrialStep::Trying && trial.soak.is_none() {
-            return self.leave_candidate(id, &Stop::Failed("the peer restarted during its trial".to_owned())).await;
-        }
+    /// Begins the trial of the prepared release, if that is a candidate.
+    pub(super) fn trial_of(&mut self, id: Id) -> Option<TrialRelease> {
+        let Grant { attempt, deadline_ms, soak_ms, .. } = self.grant(id)?;
         let member = &mut self[id];
-        let Wanted { latest, is_stalled, version, participant, .. } = member.host.wanted();
-        let is_over = latest.as_ref().is_some_and(|it| it.file == trial.release.file && it.version > trial.base);
-        match (member.lease_verdict(), member.participation.lease) {
-            (Some(Verdict::Expired), Some(attempt)) if !is_over => {
-                return self.leave_candidate(id, &Stop::Expired(attempt)).await;
-            }
-            (Some(Verdict::Until(_)), _) if !is_over => {}
-            // Leaving a candidate that works is another change, which needs a turn.
-            _ => member.participation.lease = None,
+        let Candidate { rollout, base, .. } = *member.candidate()?;
+        info!("[Deploy] trying the candidate for {}", member.target.name());
+        member.participation.soak = Some(Soak { attempt, duration_ms: soak_ms });
+        member.participation.deadline_ms = deadline_ms?;
+        Some(TrialRelease {
+            rollout,
+            base,
+            release: member.prepared.as_ref()?.release.clone(),
+            step: TrialStep::Trying,
+            soak: None,
+        })
+    }
+
+    /// Uses up the grant of a candidate that has been linked.
+    pub(super) fn begin_trial(&mut self, id: Id) {
+        let member = &mut self[id];
+        if member.is_on_own_candidate()
+            && let Some(Soak { attempt, .. }) = member.participation.soak
+        {
+            member.participation.last_attempt = attempt;
+            member.participation.setback = None;
+            member.participation.set_progress(Progress::Trying { attempt });
         }
-        let newer = version.filter(|goal| goal.update.file != trial.release.file || goal.update.version > trial.base);
-        let is_linked = member.link.leads_to(&trial.release);
-        let is_promoted =
-            |goal: &&Goal| is_linked && goal.content == trial.release.content && member.target.removal.is_none();
-        if let Some(goal) = newer.as_ref().filter(is_promoted) {
-            member.participation.has_left |= member.is_on_own_candidate();
-            member.participation.must_revert = false;
-            self.accept(id, goal.label(trial.release)).await;
-            self[id].pursuit.restart();
-            return self.note_return(id);
-        }
-        let is_stranded =
-            is_stalled && latest.is_some_and(|it| it.version > trial.base && it.content != Some(trial.release.content));
-        member.participation.must_revert |= participant.withdraws(trial.rollout, trial.base);
-        let must_revert = match newer {
-            Some(goal) if member.target.removal.is_none() => {
-                // The name that the version waits for may be failing only because of this candidate.
-                let is_in_the_way = member.pursuit.awaited.is_some() && member.health > Health::Unknown;
-                member.has_failed(&goal)
-                    || is_in_the_way
-                    || member.state.releases.live.as_ref().is_some_and(|it| it.content == goal.content)
-            }
-            _ => is_stranded || member.participation.must_revert,
-        };
-        let is_due = (must_revert || !is_linked) && member.host.now_ms() >= member.participation.drain_due_ms;
-        if !is_due || !self.take_turn(id).await {
+    }
+
+    /// Returns whether the service keeps its slot in order to revert the candidate without a server.
+    pub(super) fn awaits_confirmation(&self, id: Id) -> bool {
+        let Member { state, seen, leaving, .. } = &self[id];
+        let Some(trial) = &state.trial else { return false };
+        let is_over = seen.latest.as_ref().is_some_and(|it| it.file == trial.release.file && it.version > trial.base);
+        let verdict = seen.participant.verdict(trial.rollout, trial.soak.map_or(0, |it| it.attempt), self.round_ms);
+        let is_open =
+            seen.participant.rollout() < trial.rollout || matches!(verdict, Verdict::Until(_) | Verdict::Expired);
+        is_open && !is_over && leaving.is_none() && self.state.slot.is_some() && self.is_changing(id)
+    }
+
+    /// Confirms or promotes the running candidate, or notes that it must be left.
+    pub(super) async fn review_trial(&mut self, id: Id) {
+        let Some(trial) = self[id].state.trial.clone() else { return };
+        if self[id].leaving == Some(Duty::Revert) {
             return;
         }
-        self.publish();
-        match self.drain(id, &trial.release).await {
-            Err(message) if self[id].health <= Health::Unknown => {
-                warn!("[Deploy] {} stays on the candidate: {}", self[id].target.name(), headline(&message));
-                self[id].participation.drain_due_ms = self.now_ms() + DRAIN_RETRY_MS;
-                self[id].pursuit.fail(message);
+        if !self[id].link.leads_to(&trial.release) {
+            return self.reject(id, "the symlink was changed during the rollout");
+        }
+
+        let attempt = trial.soak.map_or(0, |soak| soak.attempt);
+        let has_soaked =
+            self[id].leaving.is_none() && self[id].soak_ms().is_some_and(|soak_ms| self.has_soaked(soak_ms));
+        let has_expired =
+            !self.is_starting && self.round_ms >= self[id].participation.deadline_ms && self.awaits_confirmation(id);
+        let is_starting = self.is_starting && self[id].activity == Activity::Activating;
+        let member = &mut self[id];
+        let is_promoted = |goal: &&Goal| goal.content == trial.release.content && member.target.removal.is_none();
+        if let Some(goal) = member.successor().filter(is_promoted).cloned() {
+            if !is_starting {
+                member.participation.has_left |= member.is_on_own_candidate();
+                member.state.made = None;
+                self.accept(id, goal.label(trial.release)).await;
             }
-            _ if is_linked => self.leave_candidate(id, &Stop::Cancelled).await,
-            _ => self.leave_candidate(id, &Stop::Failed("the symlink was changed during the rollout".to_owned())).await,
+            return;
+        }
+
+        if has_soaked {
+            member.state.trial.iter_mut().for_each(|trial| trial.step = TrialStep::Confirmed { attempt });
+            if member.is_on_own_candidate() {
+                member.participation.set_progress(Progress::Healthy { attempt });
+            }
+        }
+        if has_expired {
+            member.fail_trial("no server confirmed its trial in time", Some(attempt));
+        }
+        let participant = &member.seen.participant;
+        let now_ms = member.host.now_ms();
+        let is_late = is_starting
+            && matches!(participant.verdict(trial.rollout, attempt, now_ms), Verdict::Replaced(at_ms) if now_ms >= at_ms);
+        // A removed deployment would not learn how the rollout ends. A later rollout does not undo an abort.
+        if has_expired || is_late || member.target.removal.is_some() || participant.withdraws(trial.rollout, trial.base)
+        {
+            member.leaving = Some(Duty::Withdraw);
         }
     }
 
-    /// Takes the next steps in the name's rollout.
-    pub(super) async fn follow_offer(&mut self, id: Id) {
+    /// Returns whether a version has ended the candidate's rollout, and cannot replace it directly.
+    pub(super) fn is_candidate_in_the_way(&self, id: Id) -> bool {
+        let member = &self[id];
+        let Some(trial) = &member.state.trial else { return false };
+        let Wanted { latest, is_stalled, .. } = &member.seen;
+        let Some(goal) = member.successor() else {
+            return *is_stalled
+                && latest
+                    .as_ref()
+                    .is_some_and(|it| it.version > trial.base && it.content != Some(trial.release.content));
+        };
+        // The name that the version waits for may be failing only because of this candidate.
+        let blocks_after = !self.awaited(id).is_empty() && self[member.check].health > Health::Unknown;
+        let has_failed = member.rejection(goal).is_some() || member.pursuit.retry.problem.is_some();
+        goal.content != trial.release.content && (has_failed || blocks_after || self.due_version(id).is_none())
+    }
+
+    /// Returns the name for which the offered candidate waits.
+    pub(super) fn awaited_by_offer(&self, id: Id) -> Option<QualifiedName> {
+        self[id].offer().and_then(|_| self.missing(id).pop().or_else(|| self[id].seen.awaited.first().cloned()))
+    }
+
+    /// Follows the name's newest rollout, and reports whether its candidate is ready.
+    pub(super) fn review_offer(&mut self, id: Id) {
         let member = &mut self[id];
-        let wanted = member.host.wanted();
-        member.participation.awaited = None;
-        let participant = &wanted.participant;
+        let participant = member.seen.participant.clone();
         let rollout = participant.rollout();
         if rollout > member.participation.rollout()
             && let Some(file) = participant.file()
         {
-            let must_revert = member.participation.must_revert;
-            member.participation =
-                Participation { must_revert, ..Participation::new(file, rollout, Progress::Preparing) };
+            member.participation = Participation::new(file, rollout, Progress::Preparing);
         }
         let is_current = rollout == member.participation.rollout() && !member.is_on_own_candidate();
         member.participation.has_left |= is_current && !participant.is_open(rollout);
-        self.note_return(id);
-        let member = &mut self[id];
-        let Some(candidate) = participant.candidate().filter(|_| is_current && !member.participation.has_left) else {
-            if member.prepared.is_some() && !member.pursuit.is_waiting {
-                member.discard_prepared();
+
+        if is_current && member.candidate().is_some() {
+            let is_news = |attempt: &u32| !matches!(member.participation.progress(), Some(Progress::Failed(it)) if it.expired >= Some(*attempt));
+            if let Some(attempt) = participant.confirmed_attempt().filter(is_news) {
+                // For example, the server was restored from a backup. It may grant another attempt.
+                member.fail_trial("it no longer runs the candidate", Some(attempt));
             }
-            return;
-        };
-        let has_failed = |attempt: &u32| match member.participation.progress() {
-            Some(Progress::Failed(failure)) => failure.expired.is_none_or(|expired| expired >= *attempt),
-            _ => false,
-        };
-        if let Some(attempt) = participant.confirmed_attempt().filter(|attempt| !has_failed(attempt)) {
-            // For example, the server was restored from a backup. It may grant another attempt.
-            member.participation.last_attempt = attempt;
-            member.participation.set_progress(failure("it no longer runs the candidate", Some(attempt)));
-            self.note_return(id);
-        }
-        let member = &self[id];
-        let result = match (member.loaded.clone(), &wanted.candidate) {
-            (Err(message), _) => Err(Stop::Failed(message)),
-            (_, Some(Err(message))) => Err(Stop::Failed(message.clone())),
-            (_, Some(Ok(goal))) if member.has_base(candidate, &wanted) => self.try_candidate(id, candidate, goal).await,
-            _ => Ok(()),
-        };
-        match result {
-            Ok(()) => {}
-            Err(stop) if self[id].is_on_own_candidate() => self.leave_candidate(id, &stop).await,
-            Err(stop) => {
-                self[id].end_participation(&stop);
-                self.note_return(id);
+            if let Err(message) = member.loaded.clone().and(member.seen.candidate.clone().transpose()) {
+                member.fail_trial(&message, None);
             }
         }
-    }
+        member.note_return();
 
-    /// Prepares the candidate, and changes to it if it has a grant.
-    async fn try_candidate(&mut self, id: Id, candidate: &Candidate, goal: &Goal) -> Result<(), Stop> {
-        if self[id].prepared.as_ref().is_none_or(|prepared| prepared.goal != *goal) {
-            self.publish_one(id);
+        if let Some(Progress::Preparing | Progress::Ready { .. }) = member.participation.progress() {
+            let is_ready = member.participation.has_unpacked && self.awaited_by_offer(id).is_none();
+            let progress = if is_ready { Progress::Ready { budget_ms: self.budget_ms() } } else { Progress::Preparing };
+            self[id].participation.set_progress(progress);
         }
-        let budget_ms = self.budget_ms();
-        let missing = self.missing(id).pop();
-        // The server withdraws the grant of a name that is moving to another path.
-        let is_moving = !self.twins(id).is_empty();
-        let member = &mut self[id];
-        if let Err(message) = member.prepare(goal).await {
-            // Its blob may have been set aside, to be downloaded again.
-            return if member.is_offered(goal) { Err(message.into()) } else { Ok(()) };
-        }
-        if member.state.failed_trial.is_some() {
-            member.save(State { failed_trial: None, ..member.state.clone() }).await?;
-        }
-        member.remember_orders().await;
-        let Wanted { participant, awaited, .. } = member.host.wanted();
-        let last_attempt = member.participation.last_attempt;
-        // A machine that has a grant must use it, or the trial would fail.
-        let grant = participant.grant(candidate.rollout, last_attempt, member.host.now_ms());
-        let Some(grant) = grant.filter(|_| missing.is_none() && !is_moving) else {
-            member.participation.awaited = missing.or(awaited);
-            if last_attempt == 0 {
-                let is_ready = member.participation.awaited.is_none();
-                member.participation.set_progress(if is_ready {
-                    Progress::Ready { budget_ms }
-                } else {
-                    Progress::Preparing
-                });
-            }
-            return Ok(());
-        };
-        member.participation.last_attempt = grant.attempt;
-        member.participation.began_ms = member.host.now_ms();
-        member.participation.set_progress(Progress::Trying { attempt: grant.attempt });
-        info!("[Deploy] trying the candidate for {}", member.target.deployment.name);
-        self.seize_turn(id);
-        self.publish_one(id);
-        let Prepared { release, unpacked, .. } = self[id].take_prepared(goal, true).await?;
-        let Candidate { rollout, base, .. } = *candidate;
-        let trial = TrialRelease { rollout, base, release: release.clone(), step: TrialStep::Trying, soak: None };
-        let purpose = Purpose::Trial(trial, Soak { attempt: grant.attempt, duration_ms: grant.soak_ms });
-        self.change(&Change { id, release, purpose }, Some(&unpacked)).await
-    }
-
-    /// Notes that the deployment no longer runs a candidate that it has failed or left, once that is so.
-    fn note_return(&mut self, id: Id) {
-        // A machine whose turn has failed cannot take another, so its trial lasts until it is undrained, or down.
-        let is_out = self[id].state.must_undrain
-            && matches!(self[id].turn.claim.need, Need::Failed(_))
-            && self.awaits_undrain()
-            && self.is_up();
-        let member = &mut self[id];
-        let is_astray = member.state.releases.previous.as_ref().is_some_and(|failed| member.link.leads_to(failed));
-        let has_left = member.participation.has_left;
-        let progress = match member.participation.progress() {
-            _ if is_astray || is_out || member.is_on_own_candidate() => return,
-            // The server ignores an expiry once it has granted another attempt.
-            Some(Progress::Failed(Failure { expired: Some(_), .. })) if has_left => Progress::Ended,
-            Some(Progress::Failed(failure)) => Progress::Failed(Failure { is_reverted: true, ..failure.clone() }),
-            Some(_) if has_left => Progress::Ended,
-            Some(_) | None => return,
-        };
-        member.participation.set_progress(progress);
-    }
-
-    /// Returns from the running candidate to the live release, at once.
-    pub(super) async fn leave_candidate(&mut self, id: Id, stop: &Stop) {
-        let member = &mut self[id];
-        let Some(TrialRelease { rollout, release, .. }) = member.state.trial.clone() else { return };
-        if member.is_on_own_candidate() {
-            member.end_participation(stop);
-        }
-        let rejection = if let Stop::Failed(reason) = stop { Some(member.reject(&release, reason)) } else { None };
-        let failed_trial = rejection.map(|rejection| FailedTrial { rollout, content: release.content, rejection });
-        member.participation.must_revert = false;
-        let state = State { failed_trial, ..member.state.clone() };
-        self.revert(id, release, state).await;
-        self[id].pursuit.restart();
-        self.note_return(id);
     }
 }
 

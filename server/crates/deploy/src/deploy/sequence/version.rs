@@ -1,4 +1,4 @@
-//! Keeps the latest version live: deploys it, retries failures, and looks for drift.
+//! Finds what each name wants and must do, retries failures that have not disturbed the service, and looks for drift.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,49 +7,57 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Health;
-use grapevine_control::wire::deploy_state::{Rejection, State};
-use grapevine_control::wire::turn::Need;
+use grapevine_control::wire::deploy_state::Rejection;
+use grapevine_control::wire::slot::{Cause, Change, Made, Proof};
+use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
 use shared::backoff::Backoff;
 use shared::gossip::runtime::millis;
-use shared::wire::deployment::{DeploymentState, Release};
+use shared::ids::{ContentHash, Version};
+use shared::wire::deployment::Release;
 use tracing::{info, warn};
 
-use crate::deploy::sequence::guard::Stop;
-use crate::deploy::sequence::host::{Goal, Host, Link, Outcome, Prepared, Task, Wanted};
+use crate::deploy::sequence::digest::{fingerprint, identify, identity};
+use crate::deploy::sequence::host::{Goal, Host, Task, Wanted};
+use crate::deploy::sequence::planner::{Duty, Origin, Unpacking, Want};
 use crate::deploy::sequence::trial::headline;
 use crate::deploy::sequence::{Id, Member, Sequence};
-use crate::deploy::target::Source;
+use crate::deploy::target::Removal;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// For a service that may be down.
 const OUTAGE_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
+/// Each attempt to stop a service drains it.
+const STOP_BACKOFF: Backoff = Backoff { first: Duration::from_mins(1), longest: Duration::from_mins(5) };
 /// Shortest pause between searches for drift.
 const DRIFT_INTERVAL_MS: u64 = 30_000;
 /// The pause is also at least this multiple of the time that the last search took.
 const DRIFT_IDLE_FACTOR: u64 = 100;
 
-/// The attempts to deploy the wanted version.
+/// Consecutive failures of one task.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
-pub(super) struct Pursuit {
-    /// The version and the symlink as the latest attempt left them. `None` calls for an attempt at once.
-    handled: Option<(Option<Goal>, Link)>,
-    pub(super) pushes: u64,
-    /// Whether rejections are to be forgotten.
-    pub(super) is_pushed: bool,
-    /// Whether drift is to be repaired. Stays set through retries.
-    must_repair: bool,
-    /// Whether the latest attempt stopped for lack of a turn, or for `awaited`.
-    pub(super) is_waiting: bool,
-    pub(super) awaited: Option<QualifiedName>,
-    /// Consecutive failures with the present inputs.
+pub(super) struct Retry {
+    pub(super) problem: Option<String>,
     failures: u32,
-    /// When to retry, or else to search for drift.
-    due_ms: u64,
-    pub(super) outcome: Option<Outcome>,
-    /// Whether the latest health result is older than `outcome`.
+    pub(super) due_ms: u64,
+}
+
+/// The attempts to deploy the latest version.
+#[derive(Debug, Default)]
+pub(super) struct Pursuit {
+    pub(super) goal: Option<Goal>,
+    pub(super) pushes: u64,
+    pub(super) retry: Retry,
+    /// When to compare the live release with the version. 0 until that has been done for `goal`.
+    pub(super) inspection_ms: u64,
+    pub(super) drift: Option<Drift>,
+    /// Why a file that another release has changed through a hard link is not restored yet.
+    pub(super) damage: Option<String>,
+    /// Whether drift is to be repaired, because the content was pushed again.
+    must_repair: bool,
+    /// Whether the latest health result is older than `goal`.
     pub(super) is_unchecked: bool,
+    pub(super) was_unpublished: bool,
 }
 
 impl Pursuit {
@@ -57,372 +65,38 @@ impl Pursuit {
         Self { pushes, ..Self::default() }
     }
 
-    /// A success is reported together with a health result that is at least as new.
-    pub(super) fn checked_outcome(&self) -> Option<Outcome> {
-        self.outcome.clone().filter(|outcome| !self.is_unchecked || outcome.result != Some(Ok(())))
-    }
-
-    pub(super) fn due_ms(&self) -> u64 {
-        if self.handled.is_some() { self.due_ms } else { 0 }
-    }
-
-    /// Shows why the machine does not get to the version.
-    pub(super) fn fail(&mut self, message: String) {
-        if let Some(outcome) = &mut self.outcome {
-            outcome.result = Some(Err(message));
-        }
-    }
-
-    fn begin(&mut self, pushes: u64, is_pushed: bool) {
-        self.failures = 0;
-        self.outcome = None;
-        self.pushes = self.pushes.max(pushes);
-        self.is_pushed |= is_pushed;
-        self.must_repair |= is_pushed;
-    }
-
     pub(super) fn restart(&mut self) {
-        self.handled = None;
-    }
-}
-
-#[derive(Debug)]
-enum Failure {
-    /// The service was not disturbed, or has no release to return to, so the attempt is repeated.
-    Transient(String),
-    /// Only a push leads to another attempt.
-    Rejected(String),
-    Superseded,
-    Waiting,
-}
-
-impl From<String> for Failure {
-    fn from(message: String) -> Self {
-        Self::Transient(message)
-    }
-}
-
-impl<H: Host> Sequence<H> {
-    /// Makes an attempt if its inputs are new or one is due.
-    pub(super) async fn follow_version(&mut self, id: Id) {
-        // A name that has waited for another goes next, because it may be the second half of a fix.
-        let is_next = |member: &Member<H>| member.pursuit.awaited.is_some() && member.host.wanted().awaited.is_none();
-        if self.is_ending() || self.members.iter().take(id.0).any(is_next) {
-            return;
-        }
-        let member = &self[id];
-        let wanted = member.wanted();
-        let started_ms = self.now_ms();
-        let is_pushed = wanted.pushes > member.pursuit.pushes;
-        let is_new = is_pushed || member.pursuit.handled != Some((wanted.version.clone(), member.link.clone()));
-        let was_waiting = member.pursuit.is_waiting;
-        let is_due = match &member.pursuit.awaited {
-            _ if is_new || member.can_repair() => true,
-            Some(awaited) => wanted.awaited.as_ref() != Some(awaited),
-            None if was_waiting => self.take_turn(id).await,
-            None => started_ms >= member.pursuit.due_ms,
-        };
-        if !is_due {
-            return;
-        }
-        if is_new && wanted.version.is_some() && self[id].target.has_health() {
-            self.health_due_ms = 0;
-        }
-        let member = &mut self[id];
-        member.pursuit.awaited = None;
-        if is_new {
-            member.pursuit.begin(wanted.pushes, is_pushed);
-        }
-        let is_search = !is_new && !was_waiting && member.pursuit.failures == 0;
-        member.must_prune |= !is_search;
-        let result = match member.loaded.clone() {
-            Ok(()) => self.attempt(id, &wanted).await,
-            Err(message) => Err(Failure::Transient(message)),
-        };
-        let result = match result {
-            // The blob has been set aside, and is being downloaded again.
-            Err(Failure::Transient(message)) if wanted.version.is_some() && self[id].wanted().version.is_none() => {
-                info!("[Deploy] {} waits for its content: {}", self[id].target.name(), headline(&message));
-                Err(Failure::Superseded)
-            }
-            result => result,
-        };
-        let now_ms = self.now_ms();
-        let is_check_due = now_ms >= self.health_due_ms;
-        let member = &mut self[id];
-        let is_idle = member.state.trial.is_none() && !member.has_new_candidate(&wanted);
-        member.pursuit.is_unchecked |= is_new && is_idle && is_check_due && member.target.has_health();
-        self.conclude(id, wanted, result, if is_search { now_ms - started_ms } else { 0 });
+        self.retry = Retry::default();
+        self.inspection_ms = 0;
     }
 
-    /// Makes `peer --once` fail on a held machine, instead of waiting.
-    pub(super) fn decline(&mut self, id: Id) {
-        let Wanted { version, pushes, .. } = self[id].host.wanted();
-        if self.is_one_run
-            && let Some(goal) = version
-        {
-            let result = Some(Err("the machine is held; run `grapevine machines unhold MACHINE`".to_owned()));
-            self[id].pursuit.outcome = Some(Outcome { update: goal.update, pushes, result });
-        }
-    }
-
-    fn conclude(&mut self, id: Id, wanted: Wanted, result: Result<(), Failure>, searched_ms: u64) {
-        let member = &mut self[id];
-        member.pursuit.is_waiting = matches!(result, Err(Failure::Waiting));
-        if !member.pursuit.is_waiting && member.prepared.as_ref().is_some_and(|it| !member.is_offered(&it.goal)) {
-            member.discard_prepared();
-        }
-        let (result, pause_ms) = match result {
-            Err(Failure::Waiting) => {
-                member.pursuit.due_ms = u64::MAX;
-                return member.pursuit.handled = Some((wanted.version, member.link.clone()));
-            }
-            Err(Failure::Superseded) => return member.pursuit.restart(),
-            Ok(()) => {
-                member.pursuit.failures = 0;
-                member.pursuit.must_repair &= wanted.version.is_none();
-                (Ok(()), DRIFT_INTERVAL_MS.max(searched_ms * DRIFT_IDLE_FACTOR))
-            }
-            Err(Failure::Transient(message)) => (Err(message.clone()), self.plan_retry(id, &wanted, message, false)),
-            Err(Failure::Rejected(message)) => (Err(message.clone()), self.plan_retry(id, &wanted, message, true)),
-        };
-        let member = &mut self[id];
-        let update = wanted.version.as_ref().map(|goal| Arc::clone(&goal.update));
-        member.pursuit.outcome = update.map(|update| Outcome { update, pushes: wanted.pushes, result: Some(result) });
-        member.pursuit.due_ms = member.host.now_ms() + pause_ms;
-        member.pursuit.handled = Some((wanted.version, member.link.clone()));
-        self.publish_one(id);
-    }
-
-    /// Logs a failure, and returns the pause before the next attempt.
-    fn plan_retry(&mut self, id: Id, wanted: &Wanted, message: String, is_rejected: bool) -> u64 {
-        let failures = self[id].pursuit.failures;
-        self[id].pursuit.failures = failures.saturating_add(1);
-        let delay = match self[id].health {
-            Health::ReloadFailed(_) => Some(OUTAGE_BACKOFF.delay(failures, &mut self.rng)),
-            // Each failed reload disturbs a working service, so further attempts only search for drift.
-            _ if is_rejected && failures > 0 => return DRIFT_INTERVAL_MS,
-            _ if is_rejected => None,
-            _ => Some(BACKOFF.delay(failures, &mut self.rng)),
-        };
-        let version = wanted.version.as_ref().map(|goal| format!(" v{}", goal.update.version)).unwrap_or_default();
-        let next = delay.map_or_else(|| "waiting for a push".to_owned(), |delay| format!("retrying in {delay:.1?}"));
-        // Further lines repeat a command's output, which is already in the log.
-        let message = self[id].explain(message);
-        warn!("[Deploy] {}{version} failed: {}; {next}", self[id].target.name(), headline(&message));
-        delay.map_or(DRIFT_INTERVAL_MS, millis)
-    }
-
-    /// Without a wanted version, only finishes an interrupted change and restores the symlink.
-    async fn attempt(&mut self, id: Id, wanted: &Wanted) -> Result<(), Failure> {
-        let goal = wanted.version.as_ref();
-        let member = &mut self[id];
-        if std::mem::take(&mut member.pursuit.is_pushed) {
-            member.amend(|state| (state.rejected, state.failed_trial) = (None, None)).await;
-        }
-        let repaired = if member.state.trial.is_none() { member.repair(Sharer::Failed).await } else { Ok(()) };
-        let must_reload = member.state.must_reload && repaired.is_ok();
-        let DeploymentState { live, pending, .. } = member.state.releases.clone();
-        if let Some(trial) = &member.state.trial {
-            match goal.filter(|goal| live.as_ref().is_none_or(|live| live.content != goal.content)) {
-                Some(goal) if trial.release.file != goal.update.file || goal.update.version > trial.base => {}
-                Some(_) => return Err(Failure::Rejected("a candidate runs instead".to_owned())),
-                None => return Ok(()),
-            }
-        } else if let Some(release) = pending.or(live.filter(|it| must_reload || !member.link.leads_to(it))) {
-            let is_wanted = goal.is_none_or(|goal| member.has_content(&release, goal));
-            let result = self.finish(id, release, is_wanted).await;
-            if matches!(result, Err(Failure::Waiting)) || (is_wanted && (result.is_err() || !self[id].has_run())) {
-                return result;
-            }
-            // The turn may have been seized, or granted for `--now`, and then covers no further change. A first release
-            // that was left as it is has not used it.
-            if result.is_err() || self[id].state.releases.pending.is_none() {
-                self.review_turns(id).await;
-            }
-        }
-        let Some(goal) = goal else { return Ok(()) };
-        let is_moving = self.is_moving(id);
-        let member = &mut self[id];
-        if member.state.trial.is_none()
-            && let Some(live) = member.state.releases.live.clone()
-        {
-            refuse_downgrade(&live, goal, wanted)?;
-            member.host.perform(Task::Secure(live.clone())).await?;
-            // A push replaces the whole release.
-            if member.has_content(&live, goal) && !member.pursuit.must_repair {
-                repaired.clone()?;
-            }
-            if !member.has_content(&live, goal) && member.pursuit.failures > 0 {
-                member.drift = member.host.drift(&live, None).await?;
-            } else if member.has_content(&live, goal) && !is_moving && member.keep(live, goal, wanted.pushes).await? {
-                return Ok(());
-            }
-        }
-        if let Some(rejection) = member.rejection(goal).cloned() {
-            member.amend(|state| state.rejected = Some(rejection.clone())).await;
-            let damage = repaired.err().map(|message| format!("\n{message}")).unwrap_or_default();
-            return Err(Failure::Rejected(rejection.message + &damage));
-        }
-        // All names, because `awaited` follows from their reports.
-        self.publish();
-        // Another path, owner or mode brings no new content.
-        let is_live = |it: Id| self[it].state.releases.live.as_ref().is_some_and(|live| live.content == goal.content);
-        let is_first = !self[id].has_run() && self[id].is_in_use();
-        let is_linked = is_first && self[id].linked().is_some_and(|linked| linked.content == goal.content);
-        let is_running = is_live(id) || is_linked || self.twins(id).into_iter().any(is_live);
-        let member = &mut self[id];
-        member.prepare(goal).await?;
-        // A rollback must not wait for the name that may have caused it.
-        let is_return = member.state.releases.previous.as_ref().is_some_and(|it| member.has_content(it, goal));
-        let is_known = is_running || (is_return && member.has_run());
-        member.pursuit.awaited = if is_known { None } else { member.host.wanted().awaited };
-        if member.pursuit.awaited.is_some() || !self.take_turn(id).await {
-            return Err(Failure::Waiting);
-        }
-        let has_waited = self[id].pursuit.is_waiting;
-        let Prepared { release, unpacked, .. } = self[id].take_prepared(goal, has_waited).await?;
-        self.deploy(id, release, Some(&unpacked)).await
-    }
-
-    /// Finishes the change to a retained release, or restores its symlink.
-    async fn finish(&mut self, id: Id, release: Release, is_wanted: bool) -> Result<(), Failure> {
-        let member = &self[id];
-        if !member.is_live(&release) && member.link.leads_to(&release) {
-            // Without a release to return to, another reload of one that has failed would only delay its successor.
-            let is_hopeless = member.state.releases.live.is_none() && member.health > Health::Unknown;
-            let is_over = member.is_reloaded && !is_wanted && (is_hopeless || !member.has_run());
-            if !self.missing(id).is_empty() || is_over {
-                return Ok(());
-            }
-            // Another name's change has interrupted the wait for a first start.
-            if member.is_reloaded && member.pursuit.failures == 0 && self.now_ms() < self.starting_until_ms {
-                return match self.await_health(&self.change_to(id, release)).await {
-                    Err(Stop::Failed(message)) => Err(Failure::Transient(message)),
-                    result => result.map_err(|_cancelled| Failure::Superseded),
-                };
-            }
-        }
-        let is_interrupted =
-            member.has_run() && member.state.releases.pending.is_some() && member.health != Health::Passed;
-        if !is_interrupted && !self.take_turn(id).await {
-            return Err(Failure::Waiting);
-        }
-        self.deploy(id, release, None).await
-    }
-
-    /// Returns whether the service is down, and may need the fix of another name too, each of which fails by itself.
-    fn may_need_two_fixes(&self, id: Id) -> bool {
-        let member = &self[id];
-        let goal = member.host.wanted().version;
-        let is_undone =
-            member.state.releases.live.as_ref().zip(goal).is_some_and(|(it, goal)| member.has_content(it, &goal));
-        let has_fix = |other: &Member<H>| {
-            let State { rejected, failed_trial, failed_turn, .. } = &other.state;
-            // A check that has never passed proves nothing, but a fix that waits for this name would never be tried.
-            let has_failed_last = other.health == Health::Unknown && failed_turn.is_some();
-            let is_failing = (other.health > Health::Unknown || has_failed_last) && other.is_check_unproven();
-            let is_stuck = is_failing && other.pursuit.awaited.as_ref() == Some(member.target.name());
-            is_stuck || (!self.is_up() && (rejected.is_some() || failed_trial.is_some() || other.pursuit.is_waiting))
-        };
-        !is_undone && self.others(id).any(has_fix)
-    }
-
-    /// Changes to `release`, and reverts if that fails. A first release stays linked unless the service has worked
-    /// without it, because the service may need it in order to start.
-    async fn deploy(&mut self, id: Id, release: Release, unpacked: Option<&H::Unpacked>) -> Result<(), Failure> {
-        let is_optional = self.has_started(id) && self.is_up() && !self[id].is_reloaded && !self[id].has_run();
-        let is_optional = is_optional || self.is_moving(id);
-        let may_be_half_a_fix = self.may_need_two_fixes(id);
-        let is_revived = self[id].state.releases.previous.as_ref().is_some_and(|it| it.dir == release.dir);
-        let change = self.change_to(id, release.clone());
-        let Err(stop) = self.change(&change, unpacked).await else { return Ok(()) };
-        let member = &self[id];
-        let has_base = member.state.releases.live.is_some() || is_optional;
-        let is_linked = !member.is_live(&release) && member.link.leads_to(&release);
-        let can_revert = has_base && is_linked;
-        // With nothing to return to, a service that has worked is down too.
-        let stays_down = is_linked && (may_be_half_a_fix || (!has_base && member.has_run()));
-        match stop {
-            // What its first check has left may be in the way of the second, so the version gets a new release.
-            Stop::Failed(_) if is_revived && !is_linked => {
-                self[id].spoiled = Some(release.dir);
-                Err(Failure::Superseded)
-            }
-            Stop::Failed(message) if stays_down => {
-                for other in self.ids() {
-                    if other == id || (self.is_checked(other) && self[other].health == Health::Unknown) {
-                        self[other].health = Health::Unhealthy(headline(&message).to_owned());
-                    }
-                }
-                Err(Failure::Transient(message))
-            }
-            Stop::Failed(message) if can_revert => {
-                let rejection = member.reject(&release, &message);
-                let is_configuration = member.target.source == Source::ConfigFrom;
-                let failed_turn = (self.is_paced() || is_configuration).then_some(release.version);
-                let state = State { rejected: Some(rejection.clone()), failed_turn, ..member.state.clone() };
-                if is_configuration {
-                    // Before its deployments recover, which would let the next machine have its turn.
-                    self.claim(id, Need::Failed(release.version));
-                }
-                self.revert(id, release, state).await;
-                Err(Failure::Rejected(rejection.message))
-            }
-            Stop::Failed(message) => Err(Failure::Transient(message)),
-            Stop::Cancelled | Stop::Expired(_) | Stop::Interrupted => {
-                if can_revert {
-                    self.revert(id, release, member.state.clone()).await;
-                }
-                Err(Failure::Superseded)
-            }
-        }
+    pub(super) fn is_repairing(&self) -> bool {
+        self.must_repair && self.drift.is_some()
     }
 }
 
 impl<H: Host> Member<H> {
-    /// Keeps the live release, which has the content of `goal`, unless it has drifted and was pushed again.
-    async fn keep(&mut self, live: Release, goal: &Goal, pushes: u64) -> Result<bool, Failure> {
-        let is_new_version = (&live.file, live.version) != (&goal.update.file, goal.update.version);
-        let must_repair = self.pursuit.must_repair || is_new_version;
-        match self.host.drift(&live, Some(goal)).await {
-            Ok(drift) => self.drift = drift,
-            Err(message) if must_repair => return Err(Failure::Transient(message)),
-            // The service does not depend on the blob, which may be under repair.
-            Err(_) => {}
-        }
-        if must_repair && self.drift.is_some() {
-            if !self.pursuit.is_waiting {
-                warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
-            }
-            self.pursuit.outcome = Some(Outcome { update: Arc::clone(&goal.update), pushes, result: None });
-            return Ok(false);
-        }
-        let live = Some(goal.label(live));
-        if live != self.state.releases.live || self.has_other_name() {
-            let name = Some(self.target.name().to_string());
-            let releases = DeploymentState { live, ..self.state.releases.clone() };
-            self.save(State { releases, rejected: None, name, ..self.state.clone() }).await?;
-        }
-        Ok(true)
+    /// Forgets all rejections.
+    pub(super) fn pardon(&mut self) {
+        self.state.rejected = None;
+        self.state.failed_trial = None;
+        self.state.failed_turn = None;
+        self.state.rejected_revisions.clear();
     }
 
-    pub(super) fn has_content(&self, release: &Release, goal: &Goal) -> bool {
-        (release.content, release.attributes) == (goal.content, self.target.deployment.attributes)
-    }
-
-    pub(super) fn reject(&self, release: &Release, message: &str) -> Rejection {
-        let restored = self.state.releases.live.as_ref().map(|live| format!("restored v{}; ", live.version));
-        Rejection {
-            file: release.file.clone(),
-            version: release.version,
-            configuration: self.target.fingerprint(),
-            message: format!("{message}\n{}push again to retry", restored.unwrap_or_default()),
+    /// Notes that a release has gone live. It needs an inspection only if its content has another version by now.
+    pub(super) fn note_live(&mut self, release: &Release) {
+        self.pursuit.restart();
+        self.pursuit.drift = None;
+        self.pursuit.damage = None;
+        self.pursuit.must_repair = false;
+        if self.seen.version.as_ref().is_some_and(|goal| goal.label(release.clone()) == *release) {
+            self.pursuit.inspection_ms = self.host.now_ms() + DRIFT_INTERVAL_MS;
         }
     }
 
-    /// Returns why `goal` is not to be tried: it has failed here, as a version or as a candidate.
-    fn rejection(&self, goal: &Goal) -> Option<&Rejection> {
+    /// Returns why `goal` has failed here, as a version or as a candidate.
+    pub(super) fn rejection(&self, goal: &Goal) -> Option<&Rejection> {
         let of_trial = self.state.failed_trial.iter().filter(|trial| trial.content == goal.content);
         self.state.rejected.iter().chain(of_trial.map(|trial| &trial.rejection)).find(|rejection| {
             (&rejection.file, rejection.version) == (&goal.update.file, goal.update.version)
@@ -430,9 +104,330 @@ impl<H: Host> Member<H> {
         })
     }
 
-    pub(super) fn has_failed(&self, goal: &Goal) -> bool {
-        let outcome = self.pursuit.outcome.as_ref().filter(|outcome| outcome.update == goal.update);
-        self.rejection(goal).is_some() || outcome.is_some_and(|outcome| matches!(outcome.result, Some(Err(_))))
+    pub(super) fn log_rejection(&self, Rejection { version, message, .. }: &Rejection) {
+        warn!("[Deploy] {} v{version} failed: {}; waiting for a push", self.target.name(), headline(message));
+    }
+
+    /// Keeps the live release if it has the content of the latest version, unless it has drifted and was pushed again.
+    async fn inspect(&mut self) -> Result<(), String> {
+        self.repair(Sharer::Failed).await;
+        let Some((live, goal)) = self.state.releases.live.clone().zip(self.seen.version.clone()) else { return Ok(()) };
+        refuse_downgrade(&live, &goal, &self.seen)?;
+        self.host.perform(Task::Secure(live.clone())).await?;
+        if !self.has_content(&live, &goal) {
+            if self.rejection(&goal).is_some() || self.pursuit.retry.problem.is_some() {
+                self.pursuit.drift = self.host.drift(&live, None).await?;
+            }
+            return Ok(());
+        }
+
+        // A push replaces the whole release.
+        if !self.pursuit.must_repair {
+            self.pursuit.damage.clone().map_or(Ok(()), Err)?;
+        }
+        let is_new = (&live.file, live.version) != (&goal.update.file, goal.update.version);
+        self.pursuit.must_repair |= is_new;
+        match self.host.drift(&live, Some(&goal)).await {
+            Ok(drift) => self.pursuit.drift = drift,
+            Err(message) if self.pursuit.must_repair => return Err(message),
+            // The service does not depend on the blob, which may be under repair.
+            Err(_) => {}
+        }
+        if self.pursuit.is_repairing() {
+            if self.pursuit.inspection_ms == 0 {
+                warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
+            }
+            return Ok(());
+        }
+
+        if is_new {
+            self.pardon();
+            // It has the version without a restart, which shows nothing about the machines that need one.
+            let change = Change { version: goal.update.version, cause: Cause::Restart, settings: None };
+            self.state.made = Some(Made { change, proof: Proof::Settled });
+        }
+        let live = Some(goal.label(live));
+        self.state.releases.pending = self.state.releases.pending.take().and(live.clone());
+        self.state.releases.live = live;
+        self.state.name = Some(self.target.name().to_string());
+        self.pursuit.must_repair = false;
+        Ok(())
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// Notes a new version or push, and discards a prepared release that has lost its use.
+    pub(super) fn review_version(&mut self, id: Id) {
+        let member = &mut self[id];
+        let is_pushed = member.seen.pushes > member.pursuit.pushes;
+        if is_pushed {
+            member.pardon();
+            member.pursuit.pushes = member.seen.pushes;
+            member.pursuit.must_repair = true;
+            member.recovery = Retry::default();
+        }
+        if is_pushed || member.pursuit.goal != member.seen.version {
+            member.pursuit.goal.clone_from(&member.seen.version);
+            member.pursuit.restart();
+            member.pursuit.is_unchecked = true;
+            member.must_prune = true;
+            // A failed candidate may have been promoted, and the next trial replaces its record.
+            if let Some(rejection) = member.seen.version.as_ref().and_then(|goal| member.rejection(goal)).cloned() {
+                member.log_rejection(&rejection);
+                member.state.rejected = Some(rejection);
+            }
+            let check = member.check;
+            self[check].latest_ms = None;
+        }
+
+        let member = &self[id];
+        // Up to Grapevine 0.5.0, a rejection names no revision. Each name was tried alone.
+        if member.state.rejected_revisions.is_empty()
+            && let Some(goal) = member.seen.version.as_ref().filter(|goal| member.rejection(goal).is_some())
+        {
+            let others = self.ids().filter(|it| *it != id).filter_map(|it| self[it].current()).map(identity);
+            let digest = others.fold(identify(goal.content, member.target.deployment.attributes), u64::wrapping_add);
+            self[id].state.rejected_revisions.push(digest);
+        }
+
+        let member = &self[id];
+        let is_useful = |goal: &Goal| member.offer() == Some(goal) || self.due_version(id) == Some(goal);
+        if member.prepared.as_ref().is_some_and(|it| !is_useful(&it.goal)) {
+            self[id].discard_prepared();
+        }
+        if let Err(message) = self[id].loaded.clone()
+            && self.round_ms >= self[id].pursuit.inspection_ms
+        {
+            self.fail_want(id, false, message);
+        }
+    }
+
+    /// Makes room for a download, and looks at the live release if that is due.
+    pub(super) async fn inspect(&mut self, id: Id) {
+        let started_ms = self.now_ms();
+        let member = &mut self[id];
+        // Until a revert has been reloaded, the service still runs the previous release.
+        if let Some(room) =
+            member.seen.room.filter(|it| it.is_current(started_ms) && member.saved.releases.pending.is_none())
+            && member.handled_room.replace(room) != Some(room)
+        {
+            // The download reports a lack of space that remains.
+            drop(member.host.perform(Task::MakeRoom(room)).await);
+            member.read().await;
+        }
+
+        let member = &self[id];
+        let due_ms = member.pursuit.inspection_ms;
+        let is_changing =
+            member.state.trial.is_some() || member.unproven().is_some() || (self.is_starting && due_ms > 0);
+        if self.round_ms < due_ms || is_changing || member.target.removal.is_some() || member.seen.is_stopping {
+            return;
+        }
+        self.commit().await;
+        let result = self[id].inspect().await;
+        let now_ms = self.now_ms();
+        self[id].pursuit.inspection_ms = now_ms + DRIFT_INTERVAL_MS.max((now_ms - started_ms) * DRIFT_IDLE_FACTOR);
+        match result {
+            Err(message) => self.fail_want(id, false, message),
+            Ok(()) if self.due_version(id).is_none() => self[id].pursuit.retry = Retry::default(),
+            Ok(()) => {}
+        }
+    }
+
+    /// Returns the latest version if it needs a new release.
+    pub(super) fn due_version(&self, id: Id) -> Option<&Goal> {
+        let member = &self[id];
+        let goal = member.seen.version.as_ref()?;
+        let is_live = member.state.releases.live.as_ref().is_some_and(|live| member.has_content(live, goal));
+        // A service that lacks other names cannot be reloaded, so a lost symlink needs a new release.
+        let stays = member.leaving != Some(Duty::Revert) && (member.linked().is_some() || self.missing(id).is_empty());
+        let is_covered = match &member.state.trial {
+            Some(trial) => member.successor().is_none() || (stays && trial.release.content == goal.content),
+            None => stays && member.unproven().is_some_and(|it| member.has_content(it, goal)),
+        };
+        let is_due = !is_covered && (!is_live || member.pursuit.is_repairing() || self.is_moving(id));
+        (is_due && member.target.removal.is_none()).then_some(goal)
+    }
+
+    /// Returns whether the service has run this content at any path of the name.
+    fn is_running(&self, id: Id, content: ContentHash) -> bool {
+        let has =
+            |it: &Member<H>| it.state.releases.live.as_ref().or(it.current()).is_some_and(|it| it.content == content);
+        self.twins(id).chain([id]).any(|it| has(&self[it]))
+    }
+
+    /// Returns the names for which the latest version waits. A rollback must not wait for the name that may have caused it.
+    pub(super) fn awaited(&self, id: Id) -> &[QualifiedName] {
+        let member = &self[id];
+        let is_return = |goal: &Goal| {
+            member.has_run()
+                && member.rejection(goal).is_none()
+                && member.state.releases.previous.as_ref().is_some_and(|it| member.has_content(it, goal))
+        };
+        let is_new = self.due_version(id).is_some_and(|goal| !self.is_running(id, goal.content) && !is_return(goal));
+        if is_new { &member.seen.awaited } else { &[] }
+    }
+
+    pub(super) fn want(&self, id: Id) -> Option<Want> {
+        let member = &self[id];
+        if member.loaded.is_err() || member.seen.is_stopping || member.seen.is_outdated {
+            return None;
+        }
+        let want = |goal: &Goal, origin, has_failed, after| {
+            let unpacking = match &member.prepared {
+                Some(prepared) if prepared.goal == *goal => Unpacking::Done,
+                Some(prepared) if member.offer() == Some(&prepared.goal) => Unpacking::Displaced,
+                Some(_) | None => Unpacking::Due,
+            };
+            Want {
+                identity: identify(goal.content, member.target.deployment.attributes),
+                origin,
+                has_failed,
+                after,
+                unpacking,
+            }
+        };
+        if let Some((grant, goal)) = self.grant(id).zip(member.offer()) {
+            let origin = if grant.has_slot { Origin::Trial } else { Origin::Admission };
+            return Some(want(goal, origin, member.is_on_own_candidate(), Vec::new()));
+        }
+
+        let goal = self.due_version(id)?;
+        let is_early = !self.missing(id).is_empty();
+        // The versions of a service may work only together.
+        let is_downloading = |other: Id| {
+            let Wanted { unstored, is_stalled, .. } = &self[other].seen;
+            !is_stalled
+                && self[other].target.removal.is_none()
+                && unstored.as_ref().is_some_and(|it| !self.is_running(other, it.content))
+        };
+        if self.round_ms < member.pursuit.retry.due_ms || (!is_early && self.family(id).any(is_downloading)) {
+            return None;
+        }
+        let companion = |name| self.ids().find(|it| self[*it].target.name() == name && !self[*it].seen.is_unsettled);
+        let after = self.awaited(id).iter().map(companion).collect::<Option<_>>()?;
+        Some(want(
+            goal,
+            if is_early { Origin::Early } else { Origin::Version },
+            member.rejection(goal).is_some(),
+            after,
+        ))
+    }
+
+    pub(super) fn duty(&self, id: Id) -> Option<Duty> {
+        let member = &self[id];
+        if !member.is_usable() || self.round_ms < member.recovery.due_ms {
+            return None;
+        }
+        if member.target.removal == Some(Removal::Stopped) {
+            return (self.family(id).next() == Some(id)).then_some(Duty::Stop);
+        }
+        let current = member.current()?;
+
+        let is_undone = |goal: &Goal| self.due_version(id).is_none() && !member.has_content(current, goal);
+        let is_unwanted = member.target.removal.is_some() || member.seen.version.as_ref().is_some_and(is_undone);
+        if member.leaving.is_some() || (member.is_on_probation() && is_unwanted) || self.is_candidate_in_the_way(id) {
+            return member.leaving.or(Some(Duty::Withdraw));
+        }
+
+        let is_pending = member.state.releases.pending.is_some();
+        let is_stale = member.state.must_reload && (is_pending || member.pursuit.damage.is_none());
+        let must_retry = member.recovery.problem.is_some()
+            && member.unproven().is_some()
+            && self[member.check].health > Health::Unknown;
+        let is_due = match member.target.removal {
+            Some(_) => is_stale && member.has_run() && member.reload_failure.is_none(),
+            None => is_stale || must_retry || !member.link.leads_to(current),
+        };
+        (is_due && self.missing(id).is_empty()).then_some(Duty::Reload)
+    }
+
+    pub(super) fn describe_version(&self, id: Id) -> Change {
+        let member = &self[id];
+        let deployment = &member.target.deployment;
+        let goal = member.seen.version.as_ref();
+        let is_redefined = self.is_moving(id) || member.base().is_some_and(|it| it.attributes != deployment.attributes);
+        let settings = || {
+            identify(ContentHash([0; 32]), deployment.attributes)
+                ^ fingerprint(deployment.path.as_os_str().as_encoded_bytes())
+        };
+        let cause = match (goal.is_some_and(|goal| self.is_running(id, goal.content)), is_redefined) {
+            (true, true) => Cause::Settings,
+            (true, false) if member.has_run() => Cause::Repair,
+            (true | false, _) => Cause::Version,
+        };
+        Change {
+            version: goal.map_or(Version::FIRST, |goal| goal.update.version),
+            cause,
+            settings: is_redefined.then(settings),
+        }
+    }
+
+    /// Returns whether the prepared release is no longer wanted. Its version may also have been deleted or distrusted.
+    pub(super) fn is_obsolete(&self, id: Id) -> bool {
+        let member = &self[id];
+        let now = member.host.wanted();
+        let is_wanted = if self.is_granted(id) {
+            now.latest == member.seen.latest && now.participant.is_open(member.participation.rollout())
+        } else {
+            let label = |goal: &Goal| (Arc::clone(&goal.update), goal.publisher.clone());
+            now.version.or(now.unstored).as_ref().map(label) == member.seen.version.as_ref().map(label)
+        };
+        now.is_stopping || !is_wanted
+    }
+
+    pub(super) async fn unpack(&mut self, id: Id, is_candidate: bool) {
+        self.commit().await;
+        let member = &mut self[id];
+        let Some(goal) = if is_candidate { member.offer() } else { member.seen.version.as_ref() }.cloned() else {
+            return;
+        };
+        let allowed =
+            member.state.releases.live.iter().try_for_each(|live| refuse_downgrade(live, &goal, &member.seen));
+        match if allowed.is_ok() || is_candidate { member.prepare(goal, is_candidate).await } else { allowed } {
+            Ok(()) => member.participation.has_unpacked |= is_candidate,
+            Err(message) => self.fail_want(id, is_candidate, message),
+        }
+    }
+
+    /// Handles a failure that has left the running release in place. A trial ends, and a version is retried.
+    pub(super) fn fail_want(&mut self, id: Id, is_candidate: bool, message: String) {
+        let member = &mut self[id];
+        member.discard_prepared();
+        let now = member.wanted();
+        // The blob has been set aside, and is being downloaded again.
+        if if is_candidate { now.candidate.is_none() } else { member.seen.version.is_some() && now.version.is_none() } {
+            info!("[Deploy] {} waits for its content: {}", member.target.name(), headline(&message));
+            member.pursuit.inspection_ms = 0;
+        } else if is_candidate {
+            member.fail_trial(&message, None);
+        } else {
+            self[id].pursuit.retry = self.back_off(id, self[id].pursuit.retry.failures, &BACKOFF, message);
+            self[id].pursuit.inspection_ms = self[id].pursuit.retry.due_ms;
+        }
+    }
+
+    pub(super) fn retry_duty(&mut self, id: Id, message: String) {
+        let backoff = match self[id].target.removal {
+            Some(Removal::Stopped) => &STOP_BACKOFF,
+            Some(_) | None if self[id].unproven().is_none() => &OUTAGE_BACKOFF,
+            Some(_) | None => &BACKOFF,
+        };
+        self[id].recovery = self.back_off(id, self[id].recovery.failures, backoff, message);
+    }
+
+    fn back_off(&mut self, id: Id, failures: u32, backoff: &Backoff, message: String) -> Retry {
+        let delay = backoff.delay(failures, &mut self.rng);
+        let version =
+            self[id].seen.version.as_ref().map(|goal| format!(" v{}", goal.update.version)).unwrap_or_default();
+        // Further lines repeat a command's output, which is already in the log.
+        let explained = self.explain(id, message.clone());
+        warn!("[Deploy] {}{version} failed: {}; retrying in {delay:.1?}", self[id].target.name(), headline(&explained));
+        Retry {
+            problem: Some(message),
+            failures: failures.saturating_add(1),
+            due_ms: self.now_ms() + millis(delay).max(1),
+        }
     }
 }
 

@@ -1,8 +1,9 @@
-//! A seeded simulation of a service behind a load balancer, with the real sequence, roster and coordinator.
+//! A seeded simulation of a service behind a load balancer, with the real sequence, roster, driver and gate.
 //!
 //! `GRAPEVINE_SEEDS=FIRST..END` chooses the seeds, and `GRAPEVINE_TRACE=1` prints every step.
 //! The simulated disks check the promises about data themselves.
 
+mod database;
 mod definition;
 mod disk;
 mod host;
@@ -23,16 +24,14 @@ use grapevine_control::wire::rollout::{Rollout, State, TrialState};
 use grapevine_control::wire::turn::Need;
 use tokio::runtime::{Builder, Runtime};
 
-use self::definition::{CODE, KEY};
+use self::definition::KEY;
 use self::host::zone;
-use self::machine::Flaw;
+use self::machine::{Faults, Flaw};
 use self::peer::Peer;
 use self::views::{CANDIDATE_PASS_MS, Views};
 use self::world::{TICK_MS, World};
 
 const FAULTS_MS: u64 = 240_000;
-/// The least time for which a turn lasts if its machine does not end it.
-const TURN_MS: u64 = 100_000;
 const SETTLING_MS: u64 = 1_800_000;
 
 /// Checks the promises after every tick.
@@ -51,31 +50,43 @@ impl Checker<'_> {
         self.runtime.block_on(tokio::time::advance(Duration::from_millis(TICK_MS)));
         world.tick();
         self.views.check(world);
-        self.check_turns(world);
-        for rollout in world.names.iter().filter_map(|name| name.rollout.as_ref()) {
+        self.check_limit(world);
+        for rollout in world.database.names.iter().filter_map(|name| name.rollout.as_ref()) {
             self.check_ending(world, rollout);
         }
     }
 
-    /// Under a policy, no more healthy machines are out of the load balancer than the strictest limit allows.
-    fn check_turns(&mut self, world: &World) {
-        let Some(Pace { parallel, is_by_zone }) = loosest_pace(world) else { return };
-        let is_disturbed =
-            |peer: &&Peer| peer.machine().disturbed_ms.is_some_and(|since_ms| world.now_ms < since_ms + TURN_MS);
-        // A change that began under another limit may outlast it, but no further one may begin meanwhile.
-        if world.peers.iter().all(|peer| peer.machine().disturbed_ms < Some(world.unlimited_until_ms)) {
+    /// Grapevine keeps no more machines out of the load balancer than `max-parallel`, plus `max-failures` failed ones.
+    fn check_limit(&mut self, world: &World) {
+        let mut out = Vec::new();
+        for peer in &world.peers {
+            let mut machine = peer.machine();
+            if machine.is_serving() {
+                machine.account.taken_out_ms = None;
+            }
+            let account = &machine.account;
+            if !account.is_excused {
+                out.extend(account.taken_out_ms.map(|since_ms| (peer.id, since_ms, account.has_failed)));
+            }
+        }
+        let Some(Pace { parallel, failures, is_by_zone, .. }) = loosest_pace(world) else { return };
+        self.ticks_at_limit += u64::from(out.len() >= parallel);
+        if out.iter().all(|(_, since_ms, _)| *since_ms < world.now_ms) {
             return;
         }
-        let disturbed: Vec<_> = world.peers.iter().filter(is_disturbed).map(|peer| peer.id).collect();
-        assert!(disturbed.len() <= parallel, "disturbed at {}: {disturbed:?}", world.now_ms);
-        let zones: BTreeSet<_> = disturbed.iter().copied().map(zone).collect();
-        assert!(zones.len() <= 1 || !is_by_zone, "disturbed at {} in {zones:?}: {disturbed:?}", world.now_ms);
-        self.ticks_at_limit += u64::from(disturbed.len() == parallel);
+
+        let failed = out.iter().filter(|(.., has_failed)| *has_failed).count();
+        assert!(out.len() <= parallel + failures.min(failed), "out of service at {}: {out:?}", world.now_ms);
+        let counted = out.iter().filter(|(.., has_failed)| failures == 0 || !has_failed);
+        let zones: BTreeSet<_> = counted.map(|(id, ..)| zone(*id)).collect();
+        assert!(zones.len() <= 1 || !is_by_zone, "out of service at {} in {zones:?}: {out:?}", world.now_ms);
     }
 
     fn check_ending(&mut self, world: &World, rollout: &Rollout) {
         let flaw = Flaw::of(rollout.candidate.update.content.unwrap());
-        assert!(matches!(flaw, Flaw::None | Flaw::CrashesOnFirstMachine) || rollout.stage == 0, "{flaw:?} passed");
+        let may_pass =
+            matches!(flaw, Flaw::None | Flaw::CrashesOnFirstMachine | Flaw::CrashesLate | Flaw::NeedsPartner);
+        assert!(may_pass || rollout.stage == 0, "{flaw:?} passed");
         if matches!(rollout.state, State::Aborted(_)) {
             self.aborted.insert(rollout.candidate.rollout);
         }
@@ -93,17 +104,15 @@ impl Checker<'_> {
     fn settle(&mut self, world: &mut World) {
         let end_ms = world.now_ms + SETTLING_MS;
         let mut quiet_since_ms = world.now_ms;
-        let names: Vec<_> = world.definition.names().filter(|index| world.names[*index].latest.is_some()).collect();
+        let names: Vec<_> =
+            world.definition.names().filter(|index| world.database.names[*index].latest.is_some()).collect();
         loop {
             world.resume_all();
-            for index in 0..world.names.len() {
+            for index in 0..world.database.names.len() {
                 let is_stuck =
                     |rollout: &Rollout| world.now_ms > rollout.progressed_ms + 300_000 || !names.contains(&index);
-                if world.names[index].rollout.as_ref().is_some_and(|it| it.is_open() && is_stuck(it)) {
+                if world.database.names[index].rollout.as_ref().is_some_and(|it| it.is_open() && is_stuck(it)) {
                     world.abort(index, false);
-                }
-                if world.is_halted(index) && !world.names[index].has_open_rollout() {
-                    world.set_urgent(index, true);
                 }
             }
             self.tick(world);
@@ -130,7 +139,7 @@ impl Checker<'_> {
                 is_well && peer.definition == world.definition && names.iter().all(is_final)
             };
             let unsettled: Vec<_> = world.peers.iter().filter(|peer| !is_settled(peer)).collect();
-            let rollouts: Vec<_> = world.names.iter().filter_map(|name| name.rollout.as_ref()).collect();
+            let rollouts: Vec<_> = world.database.names.iter().filter_map(|name| name.rollout.as_ref()).collect();
             // Each retry is a report, which the host has yet to receive for a moment. Those of a failed reload are frequent,
             // and those of several checks that hang may never leave a gap.
             let is_late = world.now_ms > end_ms - SETTLING_MS / 3;
@@ -140,14 +149,17 @@ impl Checker<'_> {
                 drop(machine);
                 retries && names.iter().any(|it| has_failed(peer, *it))
             };
-            if rollouts.iter().any(|rollout| rollout.is_active()) || !unsettled.iter().all(is_down) {
+            if rollouts.iter().any(|rollout| rollout.is_open()) || !unsettled.iter().all(is_down) {
                 quiet_since_ms = world.now_ms;
             }
             if unsettled.is_empty() && world.now_ms >= quiet_since_ms + 15_000 && !world.peers.iter().any(is_restarting)
             {
                 break;
             }
-            let numbers: Vec<_> = unsettled.iter().map(|peer| peer.id).collect();
+            let numbers: Vec<_> = unsettled
+                .iter()
+                .map(|peer| (peer.id, world.hosts[0].roster.machines.get(&peer.id).map(|it| it.waits.values())))
+                .collect();
             assert!(world.now_ms < end_ms, "the fleet does not settle: {numbers:?} {rollouts:?}");
         }
         for index in names {
@@ -170,14 +182,20 @@ fn has_failed(peer: &Peer, name: usize) -> bool {
 /// Returns the limit on the service. A rollout keeps the policy with which it began, but obeys those of the other names.
 fn loosest_pace(world: &World) -> Option<Pace> {
     let pace = |policy| Pace::of(policy, world.peers.len());
-    let of_name = |index: usize| world.names[index].policy.as_ref().or(world.definition.policy.as_ref()).map(pace);
+    let of_name =
+        |index: usize| world.database.names[index].policy.as_ref().or(world.definition.policy.as_ref()).map(pace);
     let mut loosest = (0..KEY).filter_map(of_name).reduce(Pace::strictest)?;
-    for (index, rollout) in world.names.iter().enumerate().filter_map(|(index, it)| Some((index, it.rollout.as_ref()?)))
+    for (index, rollout) in
+        world.database.names.iter().enumerate().filter_map(|(index, it)| Some((index, it.rollout.as_ref()?)))
     {
         let own =
             (0..KEY).filter(|other| *other != index).filter_map(of_name).fold(pace(&rollout.policy), Pace::strictest);
-        loosest =
-            Pace { parallel: loosest.parallel.max(own.parallel), is_by_zone: loosest.is_by_zone && own.is_by_zone };
+        loosest = Pace {
+            parallel: loosest.parallel.max(own.parallel),
+            failures: loosest.failures.max(own.failures),
+            is_by_zone: loosest.is_by_zone && own.is_by_zone,
+            ..own
+        };
     }
     Some(loosest)
 }
@@ -191,6 +209,12 @@ fn run(seed: u64, runtime: &Runtime) -> Checker<'_> {
         aborted: BTreeSet::new(),
         ticks_at_limit: 0,
     };
+    // A service that already runs is defined before its first push.
+    while world.peers[0].machine().is_serving() && world.now_ms < 5000 {
+        checker.tick(&mut world);
+    }
+    world.publish_first_versions();
+
     let calm = world.rng.pick([15, 60, 200]).unwrap();
     while world.now_ms < FAULTS_MS {
         if world.rng.chance(1, 70) {
@@ -208,6 +232,7 @@ fn run(seed: u64, runtime: &Runtime) -> Checker<'_> {
         checker.tick(&mut world);
     }
     world.peers.iter().for_each(|peer| peer.machine().dies_in = None);
+    world.peers.iter().for_each(|peer| peer.machine().faults = Faults::default());
     world.unhold();
     world.definition.correct();
     checker.settle(&mut world);
@@ -225,36 +250,43 @@ fn run(seed: u64, runtime: &Runtime) -> Checker<'_> {
     checker
 }
 
-/// Whatever has happened, good releases reach every reader. A service that is down cannot pass a trial of only one of them.
+/// Whatever has happened, one good push of each name restores every machine, without `--now`.
+///
+/// The operator discards the aborted candidates, lets every machine read the code, and begins with the names
+/// that are broken. A trial changes one name, so if several are, their fixes are rollbacks.
 fn repair(world: &mut World, checker: &mut Checker<'_>) {
     // The service still reads the symlink of a removed name.
     world.definition.has_key = true;
-    let names: Vec<_> = world.definition.names().rev().collect();
+    world.discard_candidates();
+    world.restore_readers();
+    checker.settle(world);
+    let is_broken = |index: &usize| {
+        let runs = world.peers.iter().filter_map(|peer| peer.machine().fallback(*index));
+        runs.chain(world.database.names[*index].latest.as_ref().and_then(|it| it.content))
+            .any(|it| Flaw::of(it) != Flaw::None)
+            || world.database.names[*index].latest.is_none()
+    };
+    let (broken, others): (Vec<_>, Vec<_>) = world.definition.names().rev().partition(is_broken);
+    let names = [&broken[..], &others].concat();
     let contents: Vec<_> = names.iter().map(|index| (*index, world.new_content(*index, Flaw::None))).collect();
+
     let has_arrived = |world: &World, peer: &Peer| {
         let machine = peer.machine();
         let is_current = |(index, content): &(usize, _)| {
             let outcome = machine.report(*index).and_then(|report| report.outcome.as_ref());
             outcome.is_some_and(|it| it.result == Some(Ok(())))
                 && machine.runs(*index) == Some(*content)
-                && world.names[*index].latest().content == Some(*content)
+                && world.database.names[*index].latest().content == Some(*content)
         };
         !peer.is_reader || (machine.health() == Some(true) && contents.iter().all(is_current))
     };
-    for round in 0..4 {
-        for (index, content) in &contents {
-            world.push(
-                *index,
-                *content,
-                false,
-                round > 0 || (*index == CODE && !world.peers.iter().any(|it| it.is_reader)),
-            );
-        }
-        checker.settle(world);
-        if world.peers.iter().all(|peer| has_arrived(world, peer)) {
-            break;
+    for (position, (index, content)) in (1..).zip(&contents) {
+        world.push(*index, *content, broken.len() > 1 && broken.contains(index), false);
+        if position >= broken.len() {
+            checker.settle(world);
         }
     }
+
     for peer in world.peers.iter().filter(|peer| peer.is_reader) {
         assert!(has_arrived(world, peer), "the good releases do not reach {:?}", peer.id);
         let machine = peer.machine();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_control::wire::deploy_status::Details;
+use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_deploy::results::Summary;
 use grapevine_fleet::Fleet;
@@ -99,9 +100,13 @@ impl Channel {
         if Arc::ptr_eq(&now, &known) {
             return Ok(());
         }
+        let has_new_slots = now.slots.serial != known.slots.serial;
         let known: BTreeMap<_, _> = known.records.iter().map(|record| (record.name, record)).collect();
         for record in now.records.iter().filter(|it| known.get(&it.name) != Some(it)) {
             self.send(ToServer::Deployment(record.clone())).await?;
+        }
+        if has_new_slots {
+            self.send(ToServer::Slots(SlotReport::clone(&now.slots))).await?;
         }
         Ok(())
     }
@@ -138,6 +143,9 @@ impl Channel {
                 ToMachine::Welcome { .. } => break Err(LinkError::NotAServer),
                 ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
                 request @ (ToMachine::Offer(_)
+                | ToMachine::Admission(_)
+                | ToMachine::Grant(_)
+                | ToMachine::Settled(..)
                 | ToMachine::End(_)
                 | ToMachine::Turn(_)
                 | ToMachine::Hold(_)

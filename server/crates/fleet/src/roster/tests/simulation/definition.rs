@@ -29,6 +29,7 @@ pub(crate) struct Definition {
     pub(crate) has_key: bool,
     /// Whether the code comes `after` the settings.
     pub(crate) has_after: bool,
+    pub(crate) has_ready: bool,
     pub(crate) shares: bool,
     pub(crate) is_check_wrong: bool,
     /// Has an effect only on a declared service.
@@ -75,6 +76,7 @@ impl Definition {
             Target {
                 shared: Vec::from_iter((self.shares && index == CODE).then(|| ".env".parse().unwrap())),
                 health: Some(HealthCheck::Command(health)),
+                ready: self.has_ready.then(|| HealthCheck::Command(program("/ready", 0))),
                 drain: Some(program("/drain", 0)),
                 undrain: Some(program("/undrain", self.checks)),
                 after: Vec::from_iter((self.has_after && index == CODE).then(|| NAMES[SETTINGS].clone())),

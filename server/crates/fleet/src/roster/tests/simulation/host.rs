@@ -1,17 +1,16 @@
-//! A simulated server host: the real roster, with the status connections and the steps of the driver around it.
+//! A simulated server host: the real roster and the real driver, with the status connections around them.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use grapevine_base::events::Hub;
-use grapevine_control::rollout::coordinator::Observations;
-use grapevine_control::rollout::turns::Coordination;
 use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::deploy_status::Details;
-use grapevine_control::wire::rollout::{Pulse, Rollout};
+use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
-use grapevine_control::wire::trial::RolloutEnd;
 use grapevine_control::wire::turn::Hold;
 use shared::ids::{ClusterName, PeerId};
 use shared::rng::Rng;
@@ -22,12 +21,13 @@ use shared::wire::update::FileUpdate;
 use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 
+use super::database::{Database, Lender};
 use super::definition::NAMES;
-use super::machine::IS_TRACED;
 use super::name::Name;
 use super::peer::{MAX_DELAY_MS, Peer, Status};
 use crate::file_states::FileStates;
 use crate::machine::Machine;
+use crate::rollout_driver::Driver;
 use crate::roster::Roster;
 use crate::roster::reports::Ticket;
 use crate::store::Loaded;
@@ -43,6 +43,8 @@ pub(crate) struct Host {
     pub(crate) has_news: bool,
     /// Whether a report or an operator has woken its driver.
     pub(crate) is_woken: bool,
+    lender: Rc<Lender>,
+    driver: Driver<Rc<Lender>>,
 }
 
 /// Two zones, and some machines without one.
@@ -52,7 +54,11 @@ pub(crate) fn zone(machine: PeerId) -> Option<Zone> {
 
 impl Host {
     pub(crate) fn new() -> Self {
+        let roster = Roster::new(Hub::new(1, true), SERVER, Loaded::default()).into();
+        let lender = Rc::new(Lender { roster, database: Database::new().into() });
         Self {
+            driver: Driver::new(Rc::clone(&lender)),
+            lender,
             roster: Roster::new(Hub::new(1, true), SERVER, Loaded::default()),
             down_until_ms: 0,
             has_stopped: false,
@@ -72,6 +78,7 @@ impl Host {
         let machines = self.roster.machines.iter().map(reload).collect();
         let loaded = Loaded { index: std::mem::take(&mut self.roster.index), machines, ..Loaded::default() };
         self.roster = Roster::new(Hub::new(1, true), SERVER, loaded);
+        self.driver = Driver::new(Rc::clone(&self.lender));
         self.has_stopped = false;
         self.has_news = true;
     }
@@ -97,7 +104,7 @@ impl Host {
             self.roster.disconnect(ticket, MachineState::Offline);
             self.has_news = true;
         }
-        if is_running && !peer.status.is_empty() && connection.session.is_none() && connection.down_until_ms <= now_ms {
+        if is_running && connection.session.is_none() && connection.down_until_ms <= now_ms {
             connection.session = Some(self.accept(peer.id, peer.labels.clone(), &peer.status));
         }
         while connection.reports.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
@@ -131,67 +138,17 @@ impl Host {
         self.has_news = true;
     }
 
-    /// Steps the published names and tells the machines the result, in the order of the driver.
-    pub(crate) fn drive(&mut self, names: &mut [Name], pulse: &Pulse, now_ms: u64) {
-        let unended = self.roster.unended_trials();
-        let stored = |name: &Name| Coordination {
-            policy: name.policy.clone(),
-            turns: name.turns.clone(),
-            ..Coordination::default()
+    /// Lends the roster and the database to the real driver for one step.
+    pub(crate) fn drive(&mut self, database: &mut Database) {
+        let mut lend = |lender: &Lender| {
+            std::mem::swap(&mut self.roster, &mut lender.roster.borrow_mut());
+            std::mem::swap(database, &mut lender.database.borrow_mut());
         };
-        let files = names.iter().map(|name| (name.file.clone(), stored(name)));
-        let services = self.roster.services(&files.collect());
-        self.roster.announce_policies(&services);
-        let unsettled =
-            names.iter().filter_map(|name| Some((name.file.clone(), name.rollout.as_ref()?.keeps_candidate())));
-        self.roster.announce_unsettled(&unsettled.collect());
-        for index in (0..names.len()).filter(|index| names[*index].latest.is_some()).collect::<Vec<_>>() {
-            let siblings = self.roster.sibling_files(NAMES[index].key(), &services);
-            let sibling_turns =
-                names.iter().filter(|it| siblings.contains(&it.file)).map(|it| it.turns.clone()).collect();
-            let name = &mut names[index];
-            let was_active = name.rollout.as_ref().is_some_and(Rollout::is_active);
-            let turns = std::mem::take(&mut name.turns);
-            let mut stored =
-                Coordination { rollout: name.rollout.take(), policy: name.policy.clone(), turns, sibling_turns };
-            let before = IS_TRACED.then(|| stored.clone());
-            let trials = stored.rollout.iter().flat_map(|rollout| rollout.trials.keys());
-            let seen = self.roster.observations(
-                NAMES[index].key(),
-                &name.file,
-                &services,
-                trials.chain(stored.turns.holders.keys()),
-            );
-            let seen = Observations { pulse: pulse.clone(), ..seen };
-            stored.step(&seen, now_ms);
-            if before.is_some_and(|before| before != stored) {
-                let trials = stored.rollout.iter().flat_map(|it| &it.trials).map(|(id, trial)| (id, &trial.state));
-                let state = stored.rollout.as_ref().map(|rollout| &rollout.state);
-                println!("{now_ms} server: {index} {:?} {state:?} {:?}", stored.turns, trials.collect::<Vec<_>>());
-            }
-            self.roster.answer_claims(&name.file, stored.pace(&seen).map(|_| &stored.turns), &seen);
-            Coordination { rollout: name.rollout, turns: name.turns, .. } = stored;
-            name.promote();
-            if let Some(rollout) = name.rollout.as_ref().filter(|rollout| was_active || rollout.is_open()) {
-                self.roster.send_offers(rollout, &BTreeSet::new(), now_ms);
-            }
-        }
-        for ((file, id), machines) in unended {
-            let name = names.iter_mut().find(|name| name.file == file).unwrap();
-            let latest = name.latest().version;
-            let mut own = name.rollout.as_mut().filter(|rollout| rollout.candidate.rollout == id);
-            if own.as_ref().is_some_and(|rollout| rollout.is_open()) {
-                continue;
-            }
-            if let Some(rollout) = own.as_mut().filter(|rollout| rollout.is_undone() && !rollout.is_active()) {
-                rollout.hear(&machines, now_ms);
-            }
-            let has_moved_on = own.is_some_and(|rollout| !rollout.is_undone() && latest > rollout.candidate.base);
-            for machine in machines {
-                let end = RolloutEnd { file: file.clone(), rollout: id, has_moved_on };
-                self.roster.send_trial_request(machine, ToMachine::End(end));
-            }
-        }
+        lend(&self.lender);
+        let stepped = pin!(self.driver.step_all()).poll(&mut Context::from_waker(Waker::noop()));
+        lend(&self.lender);
+        self.has_news |= self.roster.files_changed;
+        assert!(matches!(stepped, Poll::Ready(Ok(_))));
     }
 }
 
@@ -219,7 +176,8 @@ fn messages(peer: PeerId, known: Option<&Status>, now: &Status, names: &[Name]) 
     let known = known.filter(|known| known.keys().eq(now.keys()));
     let mut messages = Vec::from_iter(known.is_none().then(|| ToServer::Info(info(peer, now))));
     messages.extend(now.values().filter_map(|status| status.record.clone()).map(ToServer::Deployment));
-    for (name, status) in now {
+    messages.push(ToServer::Slots(SlotReport::clone(&now.slots)));
+    for (name, status) in now.iter() {
         let is_news =
             known.is_none_or(|known| (known[name].result, known[name].retries) != (status.result, status.retries));
         if is_news && let Some((version, result)) = status.result {

@@ -6,14 +6,15 @@ use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 
-use grapevine_control::rollout::turns::PATIENCE_MS;
-use grapevine_control::wire::deploy_report::{Activity, Health};
+use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{State, TrialStep};
+use grapevine_control::wire::slot::ServiceReport;
 use grapevine_control::wire::trial::{Failure, Progress};
-use grapevine_control::wire::turn::{HoldMark, Need};
+use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
 use grapevine_deploy::deploy::ordering::View;
 use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, Task, Wanted};
-use grapevine_deploy::deploy::target::{Removal, Target};
+use grapevine_deploy::deploy::service_reports::ServiceReports;
+use grapevine_deploy::deploy::target::Target;
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
@@ -22,7 +23,7 @@ use shared::ids::{ContentHash, Version};
 use shared::rng::Rng;
 use shared::wire::deployment::Release;
 
-use super::definition::{BROKEN_MODE, CODE, TIMEOUT_MS, has_wrong_check, index_of};
+use super::definition::{BROKEN_MODE, CODE, SETTINGS, TIMEOUT_MS, has_wrong_check, index_of};
 use super::disk::Disk;
 
 pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
@@ -30,6 +31,9 @@ pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os(
 pub(crate) const OVERDUE_MS: u64 = 5000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
 const CRASH_AFTER_MS: u64 = 1500;
+
+/// The longest usual time from a grant to its drain.
+const GRANT_MS: u64 = 5000;
 
 /// A simulated defect. The first byte of a release's hash is the index of its defect in [`Flaw::ALL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,10 +46,14 @@ pub(crate) enum Flaw {
     Hangs,
     CrashesOnFirstMachine,
     TooLarge,
+    /// It outlasts a soak.
+    CrashesLate,
+    /// It works only if both the code and the settings have this flaw.
+    NeedsPartner,
 }
 
 impl Flaw {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::None,
         Self::FailsCheck,
         Self::FailsReload,
@@ -54,11 +62,39 @@ impl Flaw {
         Self::Hangs,
         Self::CrashesOnFirstMachine,
         Self::TooLarge,
+        Self::CrashesLate,
+        Self::NeedsPartner,
     ];
 
     pub(crate) fn of(content: ContentHash) -> Self {
         Self::ALL[usize::from(content.0[0])]
     }
+}
+
+/// Until when each fault lasts. None of them stops a running service.
+#[derive(Debug, Default)]
+#[expect(clippy::struct_field_names, reason = "the unit")]
+pub(crate) struct Faults {
+    /// `health` fails, as when Prometheus restarts.
+    pub(crate) check_ms: u64,
+    /// No new process starts, as with an expired password.
+    pub(crate) restart_ms: u64,
+    /// `undrain` fails or, if `ready` can show that, has no effect.
+    pub(crate) undrain_ms: u64,
+}
+
+/// What the load balancer and the operator have seen of the machine's latest change.
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    /// Set if the machine was serving when Grapevine drained it, and has not served since.
+    pub(crate) taken_out_ms: Option<u64>,
+    /// Whether a command or a connection has failed since the change began.
+    pub(crate) has_failed: bool,
+    /// Whether the promise does not cover it: it had `--now` or another policy, the machine has been held, or no server has
+    /// told it of the policy.
+    pub(crate) is_excused: bool,
+    /// Tells a revert or retry from the next change.
+    slot: Option<u64>,
 }
 
 /// A deployment that has not ended.
@@ -69,6 +105,7 @@ pub(crate) struct Slot {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub(crate) struct Machine {
     pub(crate) number: u8,
     pub(crate) now_ms: u64,
@@ -95,14 +132,16 @@ pub(crate) struct Machine {
     pub(crate) reloads: u32,
     /// Whether the load balancer sends it no requests.
     pub(crate) is_drained: bool,
-    /// Since when a change that had to wait for its turn has kept a healthy service from its users.
-    pub(crate) disturbed_ms: Option<u64>,
+    pub(crate) account: Account,
+    /// When a host last missed it.
+    pub(crate) offline_ms: u64,
+    pub(crate) faults: Faults,
+    pub(crate) is_unlimited: bool,
+    pub(crate) services: ServiceReports,
     /// The latest reload, start of the peer or end of a hold.
     pub(crate) interrupted_ms: u64,
-    /// When a proven health check failed, unless a later round of checks has passed.
-    failed_ms: Option<u64>,
+    has_crashed: bool,
     last_claim: u64,
-    asked_ms: u64,
     rng: Rng,
     pub(crate) disk: Disk,
     /// Where the service looks for each name.
@@ -130,11 +169,14 @@ impl Machine {
             steps_in_tick: 0,
             reloads: 0,
             is_drained: false,
-            disturbed_ms: None,
+            account: Account::default(),
+            faults: Faults::default(),
+            is_unlimited: false,
+            services: ServiceReports::default(),
             interrupted_ms: 0,
-            failed_ms: None,
+            has_crashed: false,
+            offline_ms: 0,
             last_claim: 0,
-            asked_ms: 0,
             rng,
             disk: Disk::default(),
             paths: Default::default(),
@@ -148,7 +190,7 @@ impl Machine {
     }
 
     /// Returns the latest hold that any deployment has saved.
-    fn hold(&self) -> HoldMark {
+    pub(crate) fn hold(&self) -> HoldMark {
         let places = self.slots.iter().filter_map(|slot| self.disk.places.get(&slot.target.deployment.path));
         places.map(|place| place.state.hold).max().unwrap_or_default()
     }
@@ -181,6 +223,11 @@ impl Machine {
         (release.attributes == slot.target.deployment.attributes).then_some(release.content)
     }
 
+    /// Returns the content that a failure of another name's trial would leave in place.
+    pub(crate) fn fallback(&self, name: usize) -> Option<ContentHash> {
+        Some(self.disk.linked(self.paths[name].as_ref()?)?.content)
+    }
+
     /// Returns the version that the symlink leads to, unless that is a candidate.
     pub(crate) fn version(&self, name: usize) -> Option<Version> {
         let place = self.disk.places.get(self.paths[name].as_ref()?)?;
@@ -196,17 +243,26 @@ impl Machine {
     /// Returns whether the service works, or `None` if it hangs.
     pub(crate) fn health(&self) -> Option<bool> {
         let Some((releases, since_ms)) = &self.service else { return Some(false) };
+        if self.has_crashed {
+            return Some(false);
+        }
         let is_young = self.now_ms < since_ms + CRASH_AFTER_MS;
         let works = |release: &Release| match Flaw::of(release.content) {
             _ if self.now_ms < self.illness.0 => (!self.illness.1).then_some(false),
             _ if release.attributes.mode == Some(BROKEN_MODE) => Some(false),
+            Flaw::CrashesLate => Some(self.now_ms < since_ms + 4 * CRASH_AFTER_MS),
+            Flaw::NeedsPartner => Some(
+                [CODE, SETTINGS]
+                    .iter()
+                    .all(|it| releases[*it].as_ref().is_some_and(|it| Flaw::of(it.content) == Flaw::NeedsPartner)),
+            ),
             Flaw::Hangs => None,
             Flaw::NeverStarts => Some(false),
             Flaw::Crashes => Some(is_young),
             Flaw::CrashesOnFirstMachine => Some(is_young || self.number > 0),
             Flaw::None | Flaw::FailsCheck | Flaw::FailsReload | Flaw::TooLarge => Some(true),
         };
-        releases.iter().flatten().map(works).min().unwrap_or(Some(false))
+        releases.iter().flatten().map(works).min().unwrap_or(Some(true))
     }
 
     /// Returns the age of the latest pass, without the time that the next check may take beyond the usual.
@@ -228,39 +284,71 @@ impl Machine {
             views.push(View { target, report: report.as_ref(), wanted: &self.wanted[index_of(target)] });
         }
         let code = views.iter().position(|view| index_of(view.target) == CODE && view.target.removal.is_none());
-        let awaited = code.and_then(|code| View::awaited(&views).swap_remove(code));
+        let awaited = code.map(|code| View::awaited(&views).swap_remove(code)).unwrap_or_default();
         let wanted = &mut self.wanted[CODE];
         if std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
             wanted.revision += 1;
         }
     }
 
+    /// Returns whether the load balancer sends it requests, and they succeed.
+    pub(crate) fn is_serving(&self) -> bool {
+        !self.is_drained && self.health() == Some(true)
+    }
+
+    pub(crate) fn start_by_hand(&mut self) {
+        self.service = Some((Default::default(), 0));
+    }
+
+    /// Ends the service until its next reload.
+    pub(crate) fn crash(&mut self) {
+        self.has_crashed = true;
+    }
+
+    pub(crate) fn review_services(&mut self) {
+        self.services
+            .review(self.slots.first().map(|slot| (0, slot.target.name().key())).into_iter().collect(), |_| true);
+        self.has_changed = true;
+    }
+
+    pub(crate) fn forget_services(&mut self) {
+        let serial = self.services.combined().serial;
+        self.services = ServiceReports::default();
+        self.services.overtake(serial);
+    }
+
+    fn undrain(&mut self, target: &Target) -> bool {
+        if self.now_ms < self.faults.undrain_ms {
+            return target.ready.is_some();
+        }
+        self.is_drained = false;
+        if self.is_serving() || target.ready.is_none() {
+            self.account.taken_out_ms = None;
+        }
+        true
+    }
+
     /// Fails now and then, but only for a service that is ill.
     fn drain(&mut self) -> bool {
-        let is_changing = |report: &Report| report.activity != Activity::Idle || report.claim.need == Need::Taken;
-        let is_exempt = |slot: &Slot| {
-            let name = index_of(&slot.target);
-            let wanted = &self.wanted[name];
-            let is_cut_off = self.now_ms >= self.asked_ms.max(wanted.orders.heard_ms) + PATIENCE_MS;
-            let runs = slot.report.as_ref().and_then(|report| report.runs.as_ref());
-            let is_behind = runs.is_some_and(|runs| runs.rollout.is_some())
-                || self.version(name) != wanted.latest.as_ref().map(|latest| latest.version);
-            slot.report.as_ref().is_some_and(is_changing) && (is_cut_off || (self.is_urgent[name] && is_behind))
+        let is_urgent = |slot: &Slot| {
+            self.is_urgent[index_of(&slot.target)]
+                && slot.report.as_ref().is_some_and(|it| it.activity != Activity::Idle)
         };
         let knows_policy = |slot: &Slot| {
-            let state = self.disk.places.get(&slot.target.deployment.path).map(|place| &place.state);
-            slot.target.service.is_some() || state.is_some_and(|state| state.turn_delay_ms.is_some())
+            self.disk
+                .places
+                .get(&slot.target.deployment.path)
+                .is_some_and(|it| it.state.turn_delay_ms == Some(ENDLESS_MS))
         };
-        let is_healthy = !self.is_drained && self.failed_ms.is_none() && self.service.is_some();
-        let has_started = self.reports().any(|report| report.has_started);
-        let is_removed = self.slots.iter().any(|slot| slot.target.removal == Some(Removal::Stopped));
-        if is_healthy
-            && has_started
-            && !is_removed
-            && self.slots.iter().any(knows_policy)
-            && !self.slots.iter().any(is_exempt)
-        {
-            self.disturbed_ms = Some(self.now_ms);
+        let slot = self.services.combined().services.first().and_then(|service| service.slot);
+        if self.account.taken_out_ms.is_none() && (slot.is_none() || slot != self.account.slot) {
+            let is_excused =
+                self.is_unlimited || self.slots.iter().any(is_urgent) || !self.slots.iter().any(knows_policy);
+            self.account =
+                Account { is_excused, slot, has_failed: self.offline_ms + GRANT_MS > self.now_ms, taken_out_ms: None };
+        }
+        if self.is_serving() {
+            self.account.taken_out_ms = Some(self.now_ms);
         }
         self.is_drained = true;
         self.now_ms >= self.illness.0 || self.rng.chance(1, 2)
@@ -273,6 +361,7 @@ impl Machine {
             return false;
         }
         self.service = None;
+        self.account.taken_out_ms = None;
         self.paths = Default::default();
         self.disk.places.values_mut().for_each(|place| place.former = None);
         true
@@ -304,6 +393,7 @@ impl Machine {
         }
         let has_failed = loaded.iter().flatten().any(|release| Flaw::of(release.content) == Flaw::FailsReload);
         self.service = (!has_failed).then_some((loaded, self.now_ms));
+        self.has_crashed = self.now_ms < self.faults.restart_ms;
         !has_failed
     }
 
@@ -319,14 +409,21 @@ impl Machine {
         match &task {
             Task::Swap(release) => {
                 assert!(!self.hold().is_held, "changed a held machine");
-                let rejected = self.rejected[index_of(target)];
-                assert!(release.as_ref().is_none_or(|it| rejected != Some(it.content)), "linked a rejected release");
+                // A rejection belongs to the revision, so it lapses when another name changes.
+                let name = index_of(target);
+                let rejected = self.rejected[name];
+                let is_alone = self.reports().filter(|it| it.activity != Activity::Idle).count() == 1;
+                assert!(
+                    !is_alone || release.as_ref().is_none_or(|it| rejected != Some(it.content)),
+                    "linked a rejected release"
+                );
+                self.rejected = [None; 3];
+                self.rejected[name] = if is_alone { rejected } else { None };
             }
             Task::Delete => {
                 let is_read = self.paths.contains(&Some(target.deployment.path.clone()));
                 assert!(!is_read || self.service.is_none(), "deleted the releases of a running service");
             }
-            Task::Save(state) if state.hold > self.hold() => self.interrupted_ms = self.now_ms,
             Task::Save(state) if before.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying) => {
                 let soaked = state.trial.as_ref().filter(|it| it.step != TrialStep::Trying).and_then(|it| it.soak);
                 let end_ms = soaked.map_or(0, |soak| self.interrupted_ms + soak.duration_ms);
@@ -366,7 +463,7 @@ impl Handle {
         let deadline_ms = started_ms + TIMEOUT_MS;
         let poll = |_: &mut std::task::Context<'_>| {
             let mut machine = self.0.lock();
-            let is_wrong = has_wrong_check(&self.1);
+            let is_wrong = has_wrong_check(&self.1) || machine.now_ms < machine.faults.check_ms;
             let result = if is_wrong { Some(false) } else { machine.health() };
             let result = result.or((machine.now_ms >= deadline_ms).then_some(false));
             if result == Some(true) {
@@ -374,13 +471,6 @@ impl Handle {
                 let earlier_ms = if machine.passed_ms == started_ms { machine.check_took_ms } else { 0 };
                 machine.passed_ms = machine.now_ms;
                 machine.check_took_ms = earlier_ms + machine.now_ms - started_ms;
-            }
-            // A peer cannot tell that its first check is wrong.
-            let is_proven = machine.health() != Some(true) || !machine.reports().any(|report| report.is_check_unproven);
-            match result {
-                Some(true) if machine.failed_ms < Some(started_ms) => machine.failed_ms = None,
-                Some(false) if is_proven => machine.failed_ms = Some(machine.now_ms),
-                Some(_) | None => {}
             }
             result.map_or(Poll::Pending, Poll::Ready)
         };
@@ -410,7 +500,6 @@ impl Host for Handle {
 
     fn next_claim(&self) -> u64 {
         let mut machine = self.0.lock();
-        machine.asked_ms = machine.now_ms;
         machine.last_claim += 1;
         machine.last_claim
     }
@@ -431,11 +520,15 @@ impl Host for Handle {
         {
             machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
         }
-        // The turn is over, and the machine stays out of its load balancer because it is unhealthy.
-        if report.health > Health::Unknown || !machine.reports().any(|report| report.has_started) {
-            machine.disturbed_ms = None;
-        }
         machine.order();
+    }
+
+    fn report_service(&self, report: ServiceReport) {
+        let mut machine = self.0.lock();
+        if machine.services.set(vec![0], report.clone()) {
+            machine.trace(|| format!("{report:?}"));
+            machine.review_services();
+        }
     }
 
     async fn observe(&self) -> Link {
@@ -496,12 +589,8 @@ impl Host for Handle {
             let has_passed = match step {
                 Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
                 Step::Drain => self.0.lock().drain(),
-                Step::Undrain => {
-                    let mut machine = self.0.lock();
-                    machine.is_drained = false;
-                    machine.disturbed_ms = None;
-                    true
-                }
+                Step::Undrain => self.0.lock().undrain(&self.1),
+                Step::Ready => self.0.lock().is_serving(),
                 Step::Reload => self.0.lock().reload(&self.1, release),
                 Step::Stop => self.0.lock().stop(),
                 Step::Health => self.check_health().await,
@@ -514,9 +603,10 @@ impl Host for Handle {
             Poll::Pending => cancel.as_mut().poll(context).map(|()| false),
             ready @ Poll::Ready(_) => ready,
         };
-        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed") };
+        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed"), is_refused: false };
         let has_passed = poll_fn(poll).await;
         self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
+        self.0.lock().account.has_failed |= !has_passed;
         has_passed.then_some(()).ok_or_else(fault)
     }
 }

@@ -77,8 +77,4 @@ impl Name {
             self.publish(update);
         }
     }
-
-    pub(crate) fn has_open_rollout(&self) -> bool {
-        self.rollout.as_ref().is_some_and(Rollout::is_open)
-    }
 }

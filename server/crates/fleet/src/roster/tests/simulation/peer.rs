@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
+use std::ops::Deref;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use grapevine_control::rollout::participant::Orders;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::LiveRelease;
+use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{HoldMark, TurnOrder};
@@ -32,10 +34,23 @@ use crate::roster::reports::Ticket;
 pub(crate) const MAX_DELAY_MS: u64 = 1500;
 /// A machine has most of them, and a confidential name needs one.
 pub(crate) const LABELS: [&str; 4] = ["a=1", "b=1", "c=1", "d=1"];
+pub(crate) const EVERY_LABEL: &str = "all=1";
 const SHUTDOWN_GRACE_MS: u64 = 5000;
 
-/// All that a peer has told a host, for each name that it deploys.
-pub(crate) type Status = BTreeMap<usize, NameStatus>;
+/// All that a peer has told a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Status {
+    names: BTreeMap<usize, NameStatus>,
+    pub(crate) slots: Arc<SlotReport>,
+}
+
+impl Deref for Status {
+    type Target = BTreeMap<usize, NameStatus>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.names
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NameStatus {
@@ -100,7 +115,7 @@ pub(crate) struct Peer {
 
 impl Peer {
     pub(crate) fn new(number: u8, rng: &mut Rng) -> Self {
-        let labels: Vec<_> = LABELS.into_iter().filter(|_| rng.chance(4, 5)).collect();
+        let labels: Vec<_> = LABELS.into_iter().filter(|_| rng.chance(4, 5)).chain([EVERY_LABEL]).collect();
         Self {
             labels: labels.join(",").parse().unwrap_or_default(),
             id: PeerId([number; 32]),
@@ -127,6 +142,18 @@ impl Peer {
         self.process.is_some()
     }
 
+    /// Tells the judge what an operator can see of the peer.
+    pub(crate) fn observe(&self) {
+        let mut machine = self.machine();
+        if self.connections.iter().any(|connection| connection.received.is_none()) {
+            machine.account.has_failed = true;
+            machine.offline_ms = machine.now_ms;
+        }
+        if self.hold.is_held {
+            machine.account.is_excused = true;
+        }
+    }
+
     fn tell_all(&self, change: impl Fn(&mut Wanted)) {
         for wanted in &mut self.machine().wanted {
             change(wanted);
@@ -148,10 +175,11 @@ impl Peer {
 
     fn start(&mut self, rng: &mut Rng) {
         self.tell_all(|wanted| {
-            let Wanted { latest, is_stalled, version, .. } = wanted.clone();
-            *wanted = Wanted { latest, is_stalled, version, ..Wanted::default() };
+            let Wanted { latest, is_stalled, version, unstored, .. } = wanted.clone();
+            *wanted = Wanted { latest, is_stalled, version, unstored, ..Wanted::default() };
         });
         self.machine().slots.iter_mut().for_each(|slot| slot.report = None);
+        self.machine().forget_services();
         self.machine().dies_in = None;
         self.status = Status::default();
         self.stop_ms = u64::MAX;
@@ -183,11 +211,10 @@ impl Peer {
             if !known.contains(&target) {
                 machine.rejected[index_of(&target)] = None;
             }
-            let pushes = report.as_ref().map_or(0, |report| report.pushes);
             members.push(Member::new(
                 Handle(Arc::clone(&self.machine), Arc::clone(&target)),
                 Arc::clone(&target),
-                pushes,
+                report.clone(),
             ));
             machine.slots.push(Slot { target, report });
         }
@@ -196,7 +223,9 @@ impl Peer {
             let orders = Orders { hold: machine.wanted[CODE].orders.hold, ..Orders::default() };
             machine.wanted[name] = Wanted { revision, orders, is_stopping, ..Wanted::default() };
         }
+        machine.review_services();
         machine.order();
+        drop(machine);
         self.process = Some(if members.is_empty() {
             let machine = Arc::clone(&self.machine);
             let is_over = |wanted: &Wanted| wanted.is_outdated || wanted.is_stopping;
@@ -267,7 +296,7 @@ impl Peer {
         }
         self.status_number += 1;
         let group = machine.slots.iter().map(|slot| slot.target.name().key()).min();
-        let mut status = Status::new();
+        let mut status = BTreeMap::new();
         for name in machine.slots.iter().map(|slot| index_of(&slot.target)) {
             let slots = || machine.slots.iter().filter(|slot| index_of(&slot.target) == name);
             let records = slots().map(|slot| Some(slot.report.as_ref()?.record(&slot.target, group?, &[])));
@@ -291,7 +320,7 @@ impl Peer {
             };
             status.insert(name, named);
         }
-        self.status = status;
+        self.status = Status { names: status, slots: machine.services.combined() };
     }
 
     fn receive(&mut self, latest: &[Option<Arc<FileUpdate>>], now_ms: u64, rng: &mut Rng) {
@@ -304,17 +333,26 @@ impl Peer {
                 && let Some((_, request)) = connection.requests.pop_front()
             {
                 machine.trace(|| format!("receives {request:?}"));
+                if matches!(request, ToMachine::Hold(mark) if mark > machine.wanted[CODE].orders.hold.max(machine.hold()))
+                {
+                    machine.interrupted_ms = now_ms;
+                }
                 let named = match &request {
-                    ToMachine::Offer(offer) => of_file(&offer.candidate.update.file),
+                    ToMachine::Offer(offer) | ToMachine::Admission(offer) => of_file(&offer.candidate.update.file),
                     ToMachine::End(RolloutEnd { file, .. }) | ToMachine::Retry { file, .. } => of_file(file),
-                    ToMachine::Turn(TurnOrder { name, .. }) | ToMachine::Unsettled(name, _) => of_key(*name),
+                    ToMachine::Turn(TurnOrder { name, .. })
+                    | ToMachine::Unsettled(name, _)
+                    | ToMachine::Settled(name, _) => of_key(*name),
                     _ => None,
                 };
                 for (name, wanted) in
                     machine.wanted.iter_mut().enumerate().filter(|(name, _)| named.is_none_or(|it| it == *name))
                 {
                     match request.clone() {
-                        ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, now_ms),
+                        ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, true, now_ms),
+                        ToMachine::Admission(offer) => wanted.participant.receive_offer(*offer, false, now_ms),
+                        ToMachine::Grant(grant) => wanted.orders.receive_grant(grant),
+                        ToMachine::Settled(_, change) => wanted.orders.receive_settled(change),
                         ToMachine::End(end) => wanted.participant.receive_end(&end),
                         ToMachine::Turn(order) => wanted.orders.receive(order, now_ms),
                         ToMachine::Hold(mark) => wanted.orders.hold = wanted.orders.hold.max(mark),
@@ -327,6 +365,10 @@ impl Peer {
                     wanted.revision += 1;
                 }
             }
+        }
+        for (wanted, latest) in machine.wanted.iter_mut().zip(latest) {
+            wanted.revision += u64::from(wanted.is_unpublished != latest.is_none());
+            wanted.is_unpublished = latest.is_none();
         }
         let is_connected = self.connections.iter().any(|connection| connection.down_until_ms <= now_ms);
         for (name, latest) in latest.iter().enumerate().filter_map(|(name, latest)| Some((name, latest.as_ref()?))) {

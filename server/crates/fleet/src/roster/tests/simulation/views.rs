@@ -38,15 +38,15 @@ impl Views {
     pub(crate) fn check(&mut self, world: &mut World) {
         let host = &world.hosts[0];
         if host.has_stopped
-            || world.names.iter().any(|name| host.roster.index.latest(&name.file) != name.versions.last())
+            || world.database.names.iter().any(|name| host.roster.index.latest(&name.file) != name.versions.last())
         {
             return self.deliveries.clear();
         }
         let is_shown = |it: &&Rollout| it.is_open() || matches!(it.state, State::Aborted(_));
-        let rollouts = world
-            .names
-            .each_ref()
-            .map(|name| name.rollout.as_ref().filter(|it| it.candidate.base == name.latest().version).filter(is_shown));
+        let rollouts =
+            world.database.names.each_ref().map(|name| {
+                name.rollout.as_ref().filter(|it| it.candidate.base == name.latest().version).filter(is_shown)
+            });
         if host.has_news || self.deliveries.is_empty() || !self.rollouts.iter().map(Option::as_ref).eq(rollouts) {
             self.rollouts = rollouts.map(Option::<&Rollout>::cloned).into();
             self.read(world);
@@ -69,7 +69,7 @@ impl Views {
         roster.publish();
         roster.take_deployment_changes(&mut self.history);
         self.states.clear();
-        for (index, name) in world.names.iter().enumerate().filter(|(_, name)| name.latest.is_some()) {
+        for (index, name) in world.database.names.iter().enumerate().filter(|(_, name)| name.latest.is_some()) {
             let record = name.record();
             let delivery = roster.delivery(&record, record.version, &LegacyProbes::default());
             let streamed = roster.hub().read(|overview| overview.files.get(&record.id).and_then(|view| view.rollout));
@@ -120,7 +120,7 @@ impl Views {
 
     fn compare(&self, world: &World, index: usize, peer: &Peer) {
         let Some((delivery, release)) = self.of(index, peer) else { return };
-        let name = &world.names[index];
+        let name = &world.database.names[index];
         let status = &peer.status[&index];
         let record = status.record.as_ref().unwrap();
         let machine = peer.machine();
@@ -150,7 +150,7 @@ impl Views {
 
     /// Compares the views of a fleet in which nothing changes any more.
     pub(crate) fn check_settled(&self, world: &World, index: usize) {
-        let name = &world.names[index];
+        let name = &world.database.names[index];
         let latest = name.latest().version;
         let has_failed = |peer: &Peer| peer.status[&index].result == Some((latest, Some(false)));
         let is_waiting = |peer: &&Peer| {
@@ -177,9 +177,15 @@ impl Views {
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));
         let states = self.states.iter().filter(|((of, _), _)| *of == index);
+        // A machine that waits to leave a failed candidate has failed, whatever becomes of the version.
+        let has_failed_trial = |peer: &&Peer| {
+            let trial = self.rollouts[index].as_ref().and_then(|rollout| rollout.trials.get(&peer.id));
+            trial.is_some_and(|it| it.failure().is_some() && it.may_run_candidate())
+        };
+        let shown = states.filter(|(_, (_, release))| *release == ReleaseState::Failed).count();
         assert_eq!(
-            states.filter(|(_, (_, release))| *release == ReleaseState::Failed).count(),
-            failed,
+            shown,
+            failed + world.peers.iter().filter(is_waiting).filter(has_failed_trial).count(),
             "{:#?}",
             self.states
         );
@@ -188,16 +194,23 @@ impl Views {
         let Outcome { live, failed: recorded, offline } = outcome.unwrap_or_default();
         // The version has been live on a machine that waits with a change of its definition.
         let redefined = world.peers.iter().filter(is_waiting).filter(|it| it.machine().version(index) == Some(latest));
-        assert!((working..=working + redefined.count()).contains(&(live as usize)), "the history of {index}");
-        assert_eq!([recorded as usize, offline as usize], [failed, 0], "the history of {index}");
+        // A machine whose revert is blocked keeps the result that the version had before its trial.
+        let is_on_candidate =
+            |peer: &&Peer| peer.status[&index].record.as_ref().is_some_and(|it| it.candidate().is_some());
+        let stranded = world.peers.iter().filter(is_on_candidate).count();
+        assert!(
+            (working..=working + redefined.count() + stranded).contains(&(live as usize)),
+            "the history of {index}"
+        );
+        assert!(failed.abs_diff(recorded as usize) <= stranded && offline == 0, "the history of {index}: {outcome:?}");
         let mut running: BTreeMap<Version, u32> = BTreeMap::new();
-        // Half of a fix stays linked without becoming the live release.
+        // A version that is being retried is not the live release yet.
         let runs = |peer: &Peer| {
             let machine = peer.machine();
             let live = peer.status[&index].live.first().filter(|_| has_failed(peer));
             machine.version(index).or(live.map(|live| live.version))
         };
-        for version in world.peers.iter().filter_map(runs) {
+        for version in world.peers.iter().filter(|peer| !is_on_candidate(peer)).filter_map(runs) {
             *running.entry(version).or_default() += 1;
         }
         assert_eq!(world.hosts[0].roster.running(&name.file), running, "the running versions of {index}");

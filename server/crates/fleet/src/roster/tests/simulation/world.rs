@@ -4,14 +4,16 @@ use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::trial::Candidate;
 use grapevine_control::wire::turn::{HoldMark, Need};
+use grapevine_control::wire::wait::WaitReason;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
 
+use super::database::Database;
 use super::definition::{CODE, Definition, KEY, NAMES, SETTINGS};
 use super::host::{Host, send_requests};
 use super::machine::{Flaw, IS_TRACED};
 use super::name::Name;
-use super::peer::{LABELS, Peer};
+use super::peer::{EVERY_LABEL, LABELS, Peer};
 
 pub(crate) const TICK_MS: u64 = 200;
 /// Longer than any change that an earlier rule has allowed.
@@ -21,12 +23,11 @@ const MAX_PEERS: u8 = 7;
 pub(crate) struct World {
     pub(crate) rng: Rng,
     pub(crate) now_ms: u64,
-    pub(crate) names: [Name; 3],
+    pub(crate) database: Database,
     pub(crate) definition: Definition,
     pub(crate) peers: Vec<Peer>,
-    /// Until when the limit need not hold, because of a restore or another policy.
+    /// Until when a machine may still begin a change that another policy has allowed.
     pub(crate) unlimited_until_ms: u64,
-    pulse: Pulse,
     saved_pulse: Pulse,
     pub(crate) hosts: [Host; 2],
 }
@@ -36,30 +37,40 @@ impl World {
         let mut rng = Rng::from_seed(seed);
         let mut world = Self {
             peers: (0..5).map(|number| Peer::new(number, &mut rng)).collect(),
-            definition: Definition { shares: rng.chance(3, 4), has_after: rng.chance(1, 3), ..Definition::default() },
+            definition: Definition {
+                shares: rng.chance(3, 4),
+                has_after: rng.chance(1, 3),
+                has_ready: rng.chance(1, 2),
+                ..Definition::default()
+            },
             rng,
             now_ms: 0,
-            names: NAMES.each_ref().map(|name| Name::new(name.name.as_str())),
+            database: Database::new(),
             unlimited_until_ms: 0,
-            pulse: Pulse::default(),
             saved_pulse: Pulse::default(),
             hosts: [Host::new(), Host::new()],
         };
-        for index in [CODE, SETTINGS] {
-            let content = world.new_content(index, Flaw::None);
-            world.push(index, content, false, false);
-        }
         let policy = Some(world.new_policy());
         if world.rng.chance(1, 2) {
             world.definition.policy = policy;
+            if world.rng.chance(1, 2) {
+                world.peers.iter().for_each(|peer| peer.machine().start_by_hand());
+            }
         } else {
-            world.names[CODE].policy = policy;
+            world.database.names[CODE].policy = policy;
         }
         world
     }
 
+    pub(crate) fn publish_first_versions(&mut self) {
+        for index in [CODE, SETTINGS] {
+            let content = self.new_content(index, Flaw::None);
+            self.push(index, content, false, false);
+        }
+    }
+
     pub(crate) fn new_content(&mut self, index: usize, flaw: Flaw) -> ContentHash {
-        let contents = &mut self.names[index].contents;
+        let contents = &mut self.database.names[index].contents;
         let mut content = ContentHash([u8::try_from(contents.len()).unwrap(); 32]);
         content.0[0] = flaw as u8;
         contents.push(content);
@@ -78,16 +89,17 @@ impl World {
         Policy { one_zone_at_a_time: self.rng.chance(1, 3), ..policy }
     }
 
-    pub(crate) fn set_urgent(&mut self, index: usize, is_now: bool) {
-        let name = &mut self.names[index];
+    pub(crate) fn set_urgent(&mut self, index: usize, is_now: bool, aborted: Option<u64>) {
+        let name = &mut self.database.names[index];
         if name.turns.urgent_until_ms > 0 {
             name.aftermath_ms = self.now_ms + AFTERMATH_MS;
         }
-        name.turns.set_urgent(is_now, self.now_ms);
+        name.turns.set_urgent(is_now, aborted, self.now_ms);
     }
 
     fn lift_limit(&mut self) {
         self.unlimited_until_ms = self.now_ms + AFTERMATH_MS;
+        self.peers.iter().for_each(|peer| peer.machine().account.is_excused = true);
     }
 
     /// Stages `content` or, for a rollback or with `is_now`, publishes it. A promotion from another name is a push too.
@@ -97,8 +109,8 @@ impl World {
         }
         self.note_push(index);
         self.hosts[0].is_woken = true;
-        self.set_urgent(index, is_now);
-        let name = &mut self.names[index];
+        self.set_urgent(index, is_now, None);
+        let name = &mut self.database.names[index];
         let next = name.next(content);
         let Some(latest) = name.latest.clone() else { return name.publish(next) };
         let host = &mut self.hosts[0];
@@ -127,19 +139,30 @@ impl World {
     }
 
     pub(crate) fn resume_all(&mut self) {
-        self.names.iter_mut().filter_map(|name| name.rollout.as_mut()).for_each(|rollout| rollout.resume(self.now_ms));
+        self.database
+            .names
+            .iter_mut()
+            .filter_map(|name| name.rollout.as_mut())
+            .for_each(|rollout| rollout.resume(self.now_ms));
     }
 
     pub(crate) fn abort(&mut self, index: usize, is_now: bool) {
-        self.names[index].rollout.iter_mut().for_each(|rollout| rollout.abort("an operator aborted it"));
-        self.set_urgent(index, is_now);
+        self.database.names[index].rollout.iter_mut().for_each(|rollout| rollout.abort("an operator aborted it"));
+        let aborted = self.database.names[index]
+            .rollout
+            .as_ref()
+            .filter(|it| it.keeps_candidate())
+            .map(|it| it.candidate.rollout);
+        if is_now && aborted.is_some() {
+            self.set_urgent(index, true, aborted);
+        }
     }
 
     /// Does what an operator might.
     pub(crate) fn operate(&mut self) {
         let is_now = self.rng.chance(1, 10);
         let index = self.rng.pick([CODE, CODE, SETTINGS, SETTINGS, KEY]).unwrap();
-        let latest = self.names[index].latest.as_ref().and_then(|latest| latest.content);
+        let latest = self.database.names[index].latest.as_ref().and_then(|latest| latest.content);
         let choice = self.rng.below(32);
         if *IS_TRACED {
             println!("{} operator: chooses {choice} for {index}", self.now_ms);
@@ -152,17 +175,17 @@ impl World {
             }
             (10, Some(latest)) => self.push(index, latest, false, is_now),
             (11..=13, _) => {
-                let earlier = self.rng.pick(self.names[index].contents.iter().rev().take(3).copied()).unwrap();
+                let earlier = self.rng.pick(self.database.names[index].contents.iter().rev().take(3).copied()).unwrap();
                 self.push(index, earlier, true, is_now);
             }
-            (14, _) => self.names[index].rollout.iter_mut().for_each(Rollout::pause),
+            (14, _) => self.database.names[index].rollout.iter_mut().for_each(Rollout::pause),
             (15 | 16, _) => self.abort(index, is_now),
             (17 | 18, _) => {
                 let policy = self.rng.chance(2, 3).then(|| self.new_policy());
                 if index == KEY {
                     self.definition.policy = policy;
                 } else {
-                    self.names[index].policy = policy;
+                    self.database.names[index].policy = policy;
                 }
                 self.lift_limit();
             }
@@ -172,17 +195,36 @@ impl World {
             }
             (22, _) => {
                 self.note_push(CODE);
-                let code = &mut self.names[CODE];
+                let code = &mut self.database.names[CODE];
                 let readers = code.readers.insert(self.rng.pick(LABELS).unwrap().parse().unwrap());
                 self.peers.iter_mut().for_each(|peer| peer.is_reader = peer.labels.has_all(readers));
                 code.publish(code.next(code.latest().content.unwrap()));
             }
             (23, _) => {
-                self.names.iter_mut().for_each(|name| name.backup.clone_from(&name.rollout));
-                self.saved_pulse = self.pulse.clone();
+                self.database.names.iter_mut().for_each(|name| name.backup.clone_from(&name.rollout));
+                self.saved_pulse = self.database.pulse.clone();
             }
             (24, _) => self.restore(),
             _ => self.definition.change(&mut self.rng),
+        }
+    }
+
+    pub(crate) fn discard_candidates(&mut self) {
+        for rollout in
+            self.database.names.iter_mut().filter_map(|it| it.rollout.as_mut()).filter(|it| it.keeps_candidate())
+        {
+            rollout.state = State::Withdrawn;
+        }
+    }
+
+    pub(crate) fn restore_readers(&mut self) {
+        if self.peers.iter().any(|peer| !peer.is_reader) {
+            self.note_push(CODE);
+            self.set_urgent(CODE, false, None);
+            self.peers.iter_mut().for_each(|peer| peer.is_reader = true);
+            let code = &mut self.database.names[CODE];
+            code.readers = Some(EVERY_LABEL.parse().unwrap());
+            code.publish(code.next(code.latest().content.unwrap()));
         }
     }
 
@@ -195,12 +237,12 @@ impl World {
 
     /// Versions return from the peers, but the rollouts are those of the backup.
     fn restore(&mut self) {
-        for name in &mut self.names {
+        for name in &mut self.database.names {
             name.rollout.clone_from(&name.backup);
-            name.turns.holders.clear();
+            name.turns.slots.clear();
         }
-        self.pulse = self.saved_pulse.clone();
-        self.lift_limit();
+        self.database.pulse = self.saved_pulse.clone();
+        self.database.restored.slots = self.hosts.iter().flat_map(|host| host.roster.presumed_slots()).collect();
         self.stop_hosts(0..2, self.now_ms + 8000);
     }
 
@@ -222,7 +264,10 @@ impl World {
         let hosts = self.rng.pick([0..1, 1..2, 0..2]).unwrap();
         let count = u8::try_from(self.peers.len()).unwrap();
         let peer = self.rng.pick(&mut self.peers).unwrap();
-        let choice = self.rng.below(12);
+        let choice = self.rng.below(17);
+        if *IS_TRACED {
+            println!("{} fault: {choice} of {} until {until_ms}", self.now_ms, peer.id.0[0]);
+        }
         if choice < 4 {
             peer.restart_ms = until_ms;
         }
@@ -236,42 +281,46 @@ impl World {
             7 => self.stop_hosts(hosts, until_ms),
             8 if count < MAX_PEERS => {
                 let mut peer = Peer::new(count, &mut self.rng);
-                peer.is_reader = self.names[CODE].readers.as_ref().is_none_or(|readers| peer.labels.has_all(readers));
+                peer.is_reader =
+                    self.database.names[CODE].readers.as_ref().is_none_or(|readers| peer.labels.has_all(readers));
                 peer.connections.iter_mut().zip(&self.hosts).for_each(|(it, host)| it.cut(host.down_until_ms));
                 self.peers.push(peer);
             }
+            9 => peer.machine().faults.check_ms = until_ms,
+            10 => self.peers.iter().for_each(|peer| peer.machine().faults.check_ms = until_ms),
+            11 => self.peers.iter().for_each(|peer| peer.machine().faults.restart_ms = until_ms),
+            12 => self.peers.iter().for_each(|peer| peer.machine().faults.undrain_ms = until_ms),
+            13 => peer.machine().crash(),
             _ => peer.machine().write(self.now_ms, self.rng.chance(1, 2)),
         }
     }
 
     pub(crate) fn tick(&mut self) {
         self.now_ms += TICK_MS;
+        self.database.now_ms = self.now_ms;
         for host in 0..2 {
             if self.hosts[host].down_until_ms <= self.now_ms {
                 self.step_host(host);
             }
         }
-        let latest = self.names.each_ref().map(|name| name.latest.clone());
+        let latest = self.database.names.each_ref().map(|name| name.latest.clone());
         let is_urgent =
-            self.names.each_ref().map(|name| self.now_ms < name.turns.urgent_until_ms.max(name.aftermath_ms));
+            self.database.names.each_ref().map(|name| self.now_ms < name.turns.urgent_until_ms.max(name.aftermath_ms));
         for peer in &mut self.peers {
             peer.machine().is_urgent = is_urgent;
+            peer.machine().is_unlimited = self.now_ms < self.unlimited_until_ms;
+            peer.observe();
             peer.step(&latest, &self.definition, self.now_ms, &mut self.rng);
         }
-    }
-
-    /// Returns whether the first host knows that a name's latest version has failed in a machine's turn.
-    pub(crate) fn is_halted(&self, index: usize) -> bool {
-        self.hosts[0].roster.halting(NAMES[index].key(), &self.names[index].file).is_some()
     }
 
     /// Returns whether a machine waits for something that only another push can bring.
     pub(crate) fn is_blocked(&self, peer: &Peer, index: usize) -> bool {
         let machine = peer.machine();
         let Some(report) = machine.report(index) else { return false };
-        // `--now` does not cover a change of its definition.
-        let is_redefined = machine.version(index) == Some(self.names[index].latest().version);
-        report.awaited.is_some() || (report.claim.need == Need::Wanted && is_redefined && self.is_halted(index))
+        let wait = self.hosts[0].roster.machines.get(&peer.id).and_then(|known| known.wait(NAMES[index].key()));
+        report.awaited.is_some()
+            || (report.claim.need == Need::Wanted && wait.is_some_and(|it| it.reason >= WaitReason::Failed))
     }
 
     fn step_host(&mut self, number: usize) {
@@ -280,22 +329,16 @@ impl World {
         if host.has_stopped {
             host.restart();
         }
-        self.pulse.beat(now_ms - host.down_until_ms, now_ms);
-        for name in &mut self.names {
+        for name in &self.database.names {
             let Some(latest) = name.versions.last() else { continue };
             host.learn(latest, name.readers.as_ref());
-            if let Some(rollout) =
-                name.rollout.as_mut().filter(|it| it.is_open() && it.candidate.base != latest.version)
-            {
-                rollout.state = State::Superseded;
-            }
         }
-        self.peers.iter_mut().for_each(|peer| host.hear(peer, number, &self.names, now_ms));
+        self.peers.iter_mut().for_each(|peer| host.hear(peer, number, &self.database.names, now_ms));
         let is_busy =
-            |name: &Name| name.rollout.as_ref().is_some_and(Rollout::is_active) || !name.turns.holders.is_empty();
-        let interval_ms = if self.names.iter().any(is_busy) { 2 * TICK_MS } else { 10 * TICK_MS };
+            |name: &Name| name.rollout.as_ref().is_some_and(Rollout::is_active) || !name.turns.slots.is_empty();
+        let interval_ms = if self.database.names.iter().any(is_busy) { 2 * TICK_MS } else { 10 * TICK_MS };
         if std::mem::take(&mut host.is_woken) || now_ms.is_multiple_of(interval_ms) {
-            host.drive(&mut self.names, &self.pulse, now_ms);
+            host.drive(&mut self.database);
         }
         self.peers.iter_mut().for_each(|peer| send_requests(peer, number, now_ms, &mut self.rng));
     }

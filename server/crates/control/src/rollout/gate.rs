@@ -1,0 +1,464 @@
+//! The one allocator of slots, for trials and turns alike. `docs/GATE.md` has its rules.
+//!
+//! Any host may step it, in one transaction, with reports of any age. `slots` follows what the machines hold, `pool`
+//! counts that against the limits, and `spread` finds how a change has fared so far.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use shared::ids::{FileId, PeerId, Version};
+use shared::wire::status::{MAX_ITEMS, NameKey};
+use shared::wire::zone::Zone;
+
+use crate::rollout::coordinator::{Condition, Course, Observation, Observations};
+use crate::rollout::gate::pool::Pools;
+use crate::rollout::gate::spread::Spreads;
+use crate::rollout::services::Services;
+use crate::wire::rollout::{Rollout, State, TrialState};
+use crate::wire::slot::{Cause, Change, NameReport, Outage, Proof, Purpose, ServiceReport, SlotReport};
+use crate::wire::trial::RolloutId;
+use crate::wire::turn::Turns;
+use crate::wire::wait::{Wait, WaitReason};
+
+mod pool;
+mod slots;
+mod spread;
+#[cfg(test)]
+mod tests;
+
+/// The longest soak of a change that undoes or restarts something.
+pub const UNDO_SOAK_MS: u64 = 10_000;
+/// How long `--now` lasts. Machines that return later take turns again.
+const URGENCY_MS: u64 = 3_600_000;
+
+/// The stored state of every file that has slots, an active rollout or a request.
+pub type Ledger = BTreeMap<FileId, Coordination>;
+
+/// All that is stored about when the machines change one file.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Coordination {
+    pub rollout: Option<Rollout>,
+    pub turns: Turns,
+    /// A deletion has a version too.
+    pub latest: Option<Version>,
+}
+
+/// One host's knowledge of the machines.
+#[derive(Debug, Default)]
+pub struct View {
+    pub machines: BTreeMap<PeerId, Seen>,
+    /// The holders that an operator has forgotten.
+    pub forgotten: BTreeSet<PeerId>,
+    /// The file of each name in the ledger.
+    pub files: BTreeMap<NameKey, FileId>,
+    pub observations: BTreeMap<FileId, Observations>,
+    /// The names of fleet configurations.
+    pub configurations: BTreeSet<NameKey>,
+    pub services: Services,
+}
+
+#[derive(Debug, Clone)]
+pub struct Seen {
+    pub name: String,
+    pub zone: Option<Zone>,
+    pub contact: Contact,
+    /// Whether it is held, and either knows that or is offline. It then counts for nothing.
+    pub is_held: bool,
+    /// Whether `report` is its own, and not converted from the claims of an older peer.
+    pub keeps_slots: bool,
+    pub definitions: Definitions,
+    pub report: Arc<SlotReport>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Contact {
+    Online,
+    /// It has said goodbye, so its report is final.
+    Stopped,
+    /// It has not reported since the server started, a few seconds ago.
+    Reconnecting,
+    Offline,
+}
+
+/// The state of a machine's fleet configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Definitions {
+    Current,
+    /// It has a candidate, or has yet to apply the latest version. More machines may then want the same changes.
+    Changing,
+    /// It is applying a version that has failed on another machine, or has been replaced.
+    Doomed,
+}
+
+/// The results of a step that are not stored.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Findings {
+    /// Why each machine gets no turn for a name.
+    pub turns: BTreeMap<NameKey, BTreeMap<PeerId, Arc<Wait>>>,
+    /// Why a rollout begins no further trial.
+    pub trials: BTreeMap<NameKey, Arc<Wait>>,
+    /// The machines to tell that a change has reached all.
+    pub settled: Vec<(PeerId, NameKey, Change)>,
+}
+
+/// The terms on which a turn is granted.
+struct Terms {
+    names: Vec<NameKey>,
+    soak_ms: Option<u64>,
+}
+
+struct Gate<'a> {
+    view: &'a View,
+    ledger: &'a mut Ledger,
+    pools: Pools<'a>,
+    spreads: Spreads<'a>,
+    findings: Findings,
+    now_ms: u64,
+}
+
+/// Applies the reports, and grants turns and trials. The mere passing of time changes nothing.
+pub fn step(ledger: &mut Ledger, view: &View, now_ms: u64) -> Findings {
+    for (file, Coordination { rollout, .. }) in ledger.iter_mut() {
+        if let Some((rollout, observations)) = rollout.as_mut().zip(view.observations.get(file)) {
+            rollout.step(observations, now_ms);
+        }
+    }
+    slots::follow(ledger, view, now_ms);
+
+    let pools = Pools::new(ledger, view);
+    let mut gate = Gate { view, ledger, pools, spreads: Spreads::new(view), findings: Findings::default(), now_ms };
+    // Turns go first, because they undo damage, or bring a machine to the state that a candidate was made for.
+    gate.grant_turns();
+    gate.grant_trials();
+    gate.settle();
+    gate.findings
+}
+
+impl Turns {
+    /// Records whether the latest push or rollback had `--now`, or else the abort of `rollout`.
+    pub fn set_urgent(&mut self, is_urgent: bool, rollout: Option<RolloutId>, now_ms: u64) {
+        self.urgent_until_ms = if is_urgent { now_ms + URGENCY_MS } else { 0 };
+        self.urgent_rollout = rollout;
+    }
+}
+
+impl Coordination {
+    /// Ends an open rollout whose base is no longer the latest version.
+    pub fn end_stale_rollout(&mut self) {
+        if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_open() && Some(it.candidate.base) != self.latest)
+        {
+            rollout.state = State::Superseded;
+        }
+    }
+
+    /// Returns whether `--now` covers the change that a name wants. It covers no second attempt.
+    fn is_urgent(&self, name: &NameReport, now_ms: u64) -> bool {
+        let Turns { urgent_until_ms, urgent_rollout, .. } = self.turns;
+        let is_covered = |Change { version, cause, .. }| match cause {
+            Cause::Undo(rollout) => urgent_rollout.is_none_or(|aborted| rollout <= aborted),
+            Cause::Version | Cause::Repair => {
+                urgent_rollout.is_none() && self.latest == Some(version) && name.rejected != Some(version)
+            }
+            Cause::Settings | Cause::Restart | Cause::Removal => false,
+        };
+        now_ms < urgent_until_ms && name.wants.is_some_and(is_covered)
+    }
+}
+
+impl View {
+    fn observation(&self, machine: &PeerId, name: NameKey) -> Option<&Observation> {
+        self.observations.get(self.files.get(&name)?)?.online.get(machine)
+    }
+
+    fn is_failing(&self, machine: &PeerId, name: NameKey) -> bool {
+        self.observation(machine, name).is_some_and(|it| it.condition == Condition::Failing)
+    }
+
+    /// Returns the services of the machines that are online and not held.
+    fn active(&self) -> impl Iterator<Item = (&PeerId, &Seen, &ServiceReport)> {
+        let machines = self.machines.iter().filter(|(_, seen)| seen.contact == Contact::Online && !seen.is_held);
+        machines.flat_map(|(id, seen)| seen.report.services.iter().map(move |service| (id, seen, service)))
+    }
+
+    /// Returns whether `name` is a fleet configuration, and may have the fix for a service that has failed on the machine.
+    ///
+    /// Suppose that web-1 has failed with a wrong `undrain`, and keeps the service's only slot. If web-2 were first to get
+    /// the corrected configuration, it would wait for that slot while it held the configuration's, which web-1 needs.
+    fn may_fix(&self, seen: &Seen, name: NameKey) -> bool {
+        let has_failed = |service: &ServiceReport| service.outage == Some(Outage::Failed);
+        self.configurations.contains(&name) && seen.report.services.iter().any(has_failed)
+    }
+
+    fn wait<'a>(&self, reason: WaitReason, machines: impl IntoIterator<Item = &'a PeerId>) -> Arc<Wait> {
+        let name = |id: &PeerId| self.machines.get(id).map_or_else(|| id.short(), |seen| seen.name.clone());
+        let machines: BTreeSet<_> = machines.into_iter().take(MAX_ITEMS).map(name).collect();
+        Arc::new(Wait { reason, machines: Vec::from_iter(machines) })
+    }
+}
+
+impl<'a> Gate<'a> {
+    fn stored(&self, name: NameKey) -> Option<&Coordination> {
+        self.ledger.get(self.view.files.get(&name)?)
+    }
+
+    fn grant_turns(&mut self) {
+        let view = self.view;
+        let answered = slots::numbers(self.ledger);
+        let is_open =
+            |id: &PeerId, service: &ServiceReport| service.request.is_some_and(|it| !answered.contains(&(*id, it)));
+        let mut queue: Vec<_> = view.active().filter(|(id, _, service)| is_open(id, service)).collect();
+        queue.sort_by_cached_key(|&(id, seen, service)| {
+            let observations = || service.names.iter().filter_map(|it| view.observation(id, it.name));
+            let is_failing = observations().any(|it| it.condition == Condition::Failing);
+            (service.is_retry, !is_failing, !observations().any(|it| it.is_canary), &seen.zone, &seen.name)
+        });
+
+        for (id, seen, service) in queue {
+            // Machines also ask about the names of other servers in the overlay.
+            let asked: Vec<_> =
+                service.names.iter().filter(|it| it.wants.is_some() && self.stored(it.name).is_some()).collect();
+            match self
+                .judge_turn(id, seen, service, &asked)
+                .or_else(|wait| self.bypass(seen, service, &asked, &wait).ok_or(wait))
+            {
+                Ok(Terms { names, soak_ms }) => {
+                    let is_urgent =
+                        |name: &&NameReport| self.stored(name.name).is_some_and(|it| it.is_urgent(name, self.now_ms));
+                    let soak_ms = if asked.iter().all(is_urgent) { None } else { soak_ms };
+                    self.give(
+                        *id,
+                        seen,
+                        service,
+                        Purpose::Turn { number: service.request.unwrap_or(0), soak_ms },
+                        names,
+                    );
+                }
+                Err(wait) => {
+                    for name in asked {
+                        self.findings.turns.entry(name.name).or_default().insert(*id, Arc::clone(&wait));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the part of a request that need not wait for anything.
+    fn bypass(&self, seen: &Seen, service: &ServiceReport, asked: &[&NameReport], wait: &Wait) -> Option<Terms> {
+        let may_bypass = |name: &&&NameReport| {
+            (wait.reason != WaitReason::Halted && self.view.may_fix(seen, name.name))
+                || self.stored(name.name).is_some_and(|it| it.is_urgent(name, self.now_ms))
+        };
+        let names = with_prerequisites(service, asked.iter().filter(may_bypass).map(|it| it.name).collect());
+        (!names.is_empty()).then_some(Terms { names, soak_ms: None })
+    }
+
+    /// A halted name is left out, so that it does not block the others. For any other reason the whole request waits,
+    /// because its versions may work only together.
+    fn judge_turn(
+        &mut self,
+        id: &PeerId,
+        seen: &Seen,
+        service: &'a ServiceReport,
+        asked: &[&NameReport],
+    ) -> Result<Terms, Arc<Wait>> {
+        let view = self.view;
+        // Suppose that new code and new settings work only together. web-1 rejects the code, and web-2 the settings. If
+        // those rejections halted them too, neither would ever try both.
+        let has_rejected = service.names.iter().any(|it| it.rejected.is_some());
+        let mut terms = Terms { names: Vec::new(), soak_ms: None };
+        let mut halt = None;
+
+        for (name, change) in asked.iter().filter_map(|it| Some((*it, it.wants?))) {
+            let latest = self.stored(name.name).and_then(|it| it.latest);
+            let Some(pool) = self.pools.get(&service.declared, name.name, None) else {
+                terms.names.push(name.name);
+                continue;
+            };
+            if seen.definitions == Definitions::Doomed && !view.configurations.contains(&name.name) {
+                return Err(view.wait(WaitReason::Configuration, [id]));
+            }
+            if change.cause == Cause::Version && Some(change.version) < latest {
+                return Err(view.wait(WaitReason::Outdated, [id]));
+            }
+
+            let spread = self.spreads.get(&service.declared, name.name, change, pool.pace.failures);
+            let obstacle = if has_rejected { &spread.damage } else { &spread.obstacle };
+            // A machine does not block its own next attempt.
+            let obstacle = obstacle.clone().filter(|wait| wait.machines != [seen.name.as_str()]);
+            if obstacle.as_ref().is_some_and(|wait| wait.reason == WaitReason::Halted) {
+                halt = obstacle;
+                continue;
+            }
+            // It must not wait for unhealthy machines that are halted.
+            let is_first = spread.obstacle.is_some() || service.names.iter().any(|it| view.is_failing(id, it.name));
+            let unhealthy = if is_first { None } else { spread.unhealthy.clone() };
+            // The gravest reason has the remedy.
+            obstacle.max(unhealthy).max(pool.admit(view, id, seen).err()).map_or(Ok(()), Err)?;
+
+            // An older peer does not report which change it has made, so only its version can be proven.
+            if spread.proof == Proof::None && (seen.keeps_slots || change.cause == Cause::Version) {
+                pool.admit_first(view, id)?;
+                // Under its own policy, a name gets a further version outside a rollout only through a rollback.
+                let is_rollback = name.live.is_some() && view.services.has_policy(name.name);
+                let is_new = change.settings.is_some() || (change.cause == Cause::Version && !is_rollback);
+                terms.soak_ms =
+                    terms.soak_ms.max(Some(pool.pace.soak_ms.min(if is_new { u64::MAX } else { UNDO_SOAK_MS })));
+            }
+            terms.names.push(name.name);
+        }
+
+        terms.names = with_prerequisites(service, terms.names);
+        match halt {
+            Some(halt) if terms.names.is_empty() => Err(halt),
+            Some(_) | None => Ok(terms),
+        }
+    }
+
+    /// The rollout that has waited longest goes first, so that the trials of a service's names alternate.
+    fn grant_trials(&mut self) {
+        let view = self.view;
+        let running = |(name, file): (&'a NameKey, &'a FileId)| {
+            let rollout = self.ledger.get(file)?.rollout.as_ref().filter(|it| it.state == State::Running)?;
+            Some((rollout.progressed_ms, *name, file))
+        };
+
+        for (_, name, file) in view.files.iter().filter_map(running).collect::<BTreeSet<_>>() {
+            let Some(observations) = view.observations.get(file) else { continue };
+            let Some(mut rollout) = self.ledger.get_mut(file).and_then(|it| it.rollout.take()) else { continue };
+            let wait = self.fill_stage(name, &mut rollout, observations);
+            self.findings.trials.extend(wait.map(|wait| (name, wait)));
+            self.ledger.entry(file.clone()).or_default().rollout = Some(rollout);
+        }
+    }
+
+    /// Begins as many trials as the stage allows. Returns why the next machine has to wait.
+    fn fill_stage(&mut self, name: NameKey, rollout: &mut Rollout, observations: &Observations) -> Option<Arc<Wait>> {
+        let view = self.view;
+        let has_failed = |id: &mut PeerId| {
+            view.machines
+                .get(id)
+                .is_some_and(|seen| view.may_fix(seen, name) || outage(seen, name) == Some(Outage::Failed))
+        };
+        let mut ready = rollout.ready(observations, self.now_ms);
+        for id in ready.extract_if(.., has_failed) {
+            self.begin_trial(&id, name, rollout);
+        }
+
+        let in_doubt = rollout.in_doubt(observations);
+        if !in_doubt.is_empty() {
+            return Some(view.wait(WaitReason::Unconfirmed, &in_doubt));
+        }
+        let mut vacancies = rollout.vacancies(observations);
+        if vacancies == 0 {
+            return None;
+        }
+        let has_yet_to_try = |id: &&PeerId| {
+            let is_due = rollout
+                .trials
+                .get(id)
+                .is_some_and(|it| !it.is_away && (it.is_waiting() || matches!(it.state, TrialState::Trying(_))));
+            is_due && view.observation(id, name).is_some_and(|it| it.course != Course::Deferred)
+        };
+        let failing = observations.online.iter().filter(|(_, it)| it.condition == Condition::Failing);
+        let unhealthy: Vec<_> = failing.map(|(id, _)| id).filter(has_yet_to_try).collect();
+
+        let mut obstacle = None;
+        for id in rollout.queue(&ready, observations, self.now_ms) {
+            if vacancies == 0 {
+                return None;
+            }
+            if !unhealthy.is_empty() && !view.is_failing(&id, name) {
+                return obstacle.max(Some(view.wait(WaitReason::Unhealthy, unhealthy)));
+            }
+            match self.judge_trial(&id, name, rollout) {
+                Ok(()) => {
+                    self.begin_trial(&id, name, rollout);
+                    vacancies -= 1;
+                }
+                Err(wait) => obstacle = obstacle.max(Some(wait)),
+            }
+        }
+        obstacle
+    }
+
+    /// A trial needs the slots of all the machine's services that have the name. It gets them at once, because two machines
+    /// that each had one would wait for each other.
+    fn judge_trial(&mut self, id: &PeerId, name: NameKey, rollout: &Rollout) -> Result<(), Arc<Wait>> {
+        let view = self.view;
+        let is_read = |seen: &&Seen| !seen.report.unread.contains(&name) && services_of(seen, name).next().is_some();
+        let seen = view.machines.get(id).filter(is_read).ok_or_else(|| view.wait(WaitReason::Reconnecting, [id]))?;
+        if seen.definitions == Definitions::Doomed && !view.configurations.contains(&name) {
+            return Err(view.wait(WaitReason::Configuration, [id]));
+        }
+        if outage(seen, name).is_some() {
+            return Ok(());
+        }
+        services_of(seen, name).try_for_each(|service| {
+            self.pools
+                .get(&service.declared, name, Some(&rollout.policy))
+                .map_or(Ok(()), |pool| pool.admit(view, id, seen))
+        })
+    }
+
+    fn begin_trial(&mut self, id: &PeerId, name: NameKey, rollout: &mut Rollout) {
+        let Some(seen) = self.view.machines.get(id) else { return };
+        let needs_slot = outage(seen, name).is_none();
+        let attempt = rollout.admit(id, needs_slot, self.now_ms);
+        if needs_slot {
+            for service in services_of(seen, name) {
+                self.give(
+                    *id,
+                    seen,
+                    service,
+                    Purpose::Trial { rollout: rollout.candidate.rollout, attempt },
+                    vec![name],
+                );
+            }
+        }
+    }
+
+    fn give(&mut self, id: PeerId, seen: &Seen, service: &ServiceReport, purpose: Purpose, names: Vec<NameKey>) {
+        let slot = slots::new(id, seen, service, purpose, names, self.now_ms);
+        if slots::store(self.ledger, self.view, &slot) {
+            self.pools.add(slot);
+        }
+    }
+
+    fn settle(&mut self) {
+        for (id, _, service) in self.view.active() {
+            let unsettled = service.names.iter().filter_map(|it| Some((it.name, it.unsettled()?)));
+            for (name, change) in unsettled.filter(|(name, _)| self.view.files.contains_key(name)) {
+                let failures =
+                    self.pools.get(&service.declared, name, None).map_or(usize::MAX, |pool| pool.pace.failures);
+                if service.slot.is_none() && self.spreads.get(&service.declared, name, change, failures).is_complete {
+                    self.findings.settled.push((*id, name, change));
+                }
+            }
+        }
+    }
+}
+
+fn services_of(seen: &Seen, name: NameKey) -> impl Iterator<Item = &ServiceReport> {
+    seen.report.services.iter().filter(move |service| service.has(name))
+}
+
+/// Returns `None` if any of the machine's services with the name may be in use.
+fn outage(seen: &Seen, name: NameKey) -> Option<Outage> {
+    services_of(seen, name).map(|service| service.outage).reduce(Option::and)?
+}
+
+/// Drops the names whose `after` is not among `names`.
+fn with_prerequisites(service: &ServiceReport, mut names: Vec<NameKey>) -> Vec<NameKey> {
+    loop {
+        let is_absent = |position: &usize| service.names.get(*position).is_none_or(|it| !names.contains(&it.name));
+        let lacking = service.names.iter().find(|it| it.after.iter().any(is_absent) && names.contains(&it.name));
+        let Some(lacking) = lacking else { return names };
+        names.retain(|name| *name != lacking.name);
+    }
+}
+
+/// Returns whether two machines' services with a name in common are the same service. A table matches any, so that
+/// converting it to a declared service lifts no limit.
+fn is_same_service(one: &[String], other: &[String]) -> bool {
+    one.is_empty() || other.is_empty() || one.iter().any(|name| other.contains(name))
+}

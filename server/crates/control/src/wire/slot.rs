@@ -1,0 +1,175 @@
+//! Slots: the permission to take a service out of use. [`crate::rollout::gate`] has the rules.
+
+use serde::{Deserialize, Serialize};
+use shared::ids::{PeerId, Version};
+use shared::wire::status::NameKey;
+use shared::wire::zone::Zone;
+
+use crate::wire::trial::RolloutId;
+
+/// All services of a machine at one instant. Replaces its previous report.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlotReport {
+    /// Grows with each report and across restarts, so that a host with an older report frees no slot.
+    pub serial: u64,
+    pub services: Vec<ServiceReport>,
+    /// The names whose state the peer has not read. They may have a slot.
+    pub unread: Vec<NameKey>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceReport {
+    /// The names of its `[[peer.service]]` tables. It has several if they share a `reload` or `drain`.
+    pub declared: Vec<String>,
+    /// One for each deployment.
+    pub names: Vec<NameReport>,
+    /// The number of the slot that it holds.
+    pub slot: Option<u64>,
+    /// The number of its request for the changes that `names` want.
+    pub request: Option<u64>,
+    /// Whether an earlier request for them has ended with a failed `check` or `drain`.
+    pub is_retry: bool,
+    pub outage: Option<Outage>,
+}
+
+/// Why a further change cannot take a service out of use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outage {
+    /// It has failed in its slot, and is not back.
+    Failed,
+    /// It has no slot, and is known to serve nobody.
+    Down,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameReport {
+    pub name: NameKey,
+    pub live: Option<Version>,
+    pub wants: Option<Change>,
+    /// The positions of the service's other names without whose change this one cannot be made.
+    pub after: Vec<usize>,
+    /// Whether the service holds its slot for this name.
+    pub is_changing: bool,
+    /// Its latest change, unless that came through a rollout or had no policy.
+    pub made: Option<Made>,
+    /// The version that has failed here outside a rollout.
+    pub rejected: Option<Version>,
+}
+
+/// A change of one name outside a rollout. Equal changes on different machines vouch for each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Change {
+    /// The version that runs afterwards.
+    pub version: Version,
+    pub cause: Cause,
+    /// A fingerprint of the path, owner, group and mode, if any of them changes.
+    pub settings: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// The latest version has other content than the live release.
+    Version,
+    Settings,
+    /// The live release has drifted, and was pushed again.
+    Repair,
+    /// The machine leaves the candidate of this rollout.
+    Undo(RolloutId),
+    /// The service must read a release that the machine already has.
+    Restart,
+    Removal,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Made {
+    pub change: Change,
+    pub proof: Proof,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Proof {
+    /// The service has failed with the change. A later candidate that works does not undo that.
+    Failed,
+    None,
+    /// The change has passed its soak on this machine.
+    Soaked,
+    /// A server has found that it has reached every online machine.
+    Settled,
+}
+
+/// Answers one request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    pub request: u64,
+    /// That of the report with the request. A machine whose clock was set back continues above it.
+    pub serial: u64,
+    /// The names that may change. The others are halted, or not covered by `--now`.
+    pub names: Vec<NameKey>,
+    /// Set if the machine goes first.
+    pub soak_ms: Option<u64>,
+}
+
+/// A slot as the server stores it. No deadline ends it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slot {
+    pub machine: PeerId,
+    pub zone: Option<Zone>,
+    pub purpose: Purpose,
+    /// Only a report with at least this serial can end it.
+    pub serial: u64,
+    /// In Unix milliseconds on the database's clock.
+    pub since_ms: u64,
+    /// See [`ServiceReport::declared`].
+    pub declared: Vec<String>,
+    /// All names of the service on that machine.
+    pub group: Vec<NameKey>,
+    /// Those that change.
+    pub names: Vec<NameKey>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    /// Lasts while the machine reports a request or a slot with this number.
+    Turn { number: u64, soak_ms: Option<u64> },
+    /// Lasts while the machine may begin this attempt. From then on, it reports a slot with a number of its own.
+    Trial { rollout: RolloutId, attempt: u32 },
+    /// The machine may have a slot that the restored backup lacks. Lasts until it reports.
+    Unknown,
+}
+
+impl Slot {
+    /// Returns whether the machine cannot tell if it still holds the slot.
+    pub fn is_unread_in(&self, report: &SlotReport) -> bool {
+        report.unread.iter().any(|name| self.names.contains(name) || self.group.contains(name))
+    }
+}
+
+impl NameReport {
+    pub fn new(name: NameKey) -> Self {
+        Self { name, live: None, wants: None, after: Vec::new(), is_changing: false, made: None, rejected: None }
+    }
+
+    /// Returns its latest change, until that has reached every online machine.
+    pub fn unsettled(&self) -> Option<Change> {
+        self.made.filter(|made| made.proof != Proof::Settled).map(|made| made.change)
+    }
+}
+
+impl ServiceReport {
+    pub fn has(&self, name: NameKey) -> bool {
+        self.names.iter().any(|it| it.name == name)
+    }
+
+    pub fn group(&self) -> Vec<NameKey> {
+        self.names.iter().map(|it| it.name).collect()
+    }
+
+    /// Returns the names that it holds its slot for. If those have left the service, the others inherit the slot.
+    pub fn changing(&self) -> Vec<NameKey> {
+        let changing: Vec<_> = self.names.iter().filter(|it| it.is_changing).map(|it| it.name).collect();
+        if changing.is_empty() && self.slot.is_some() { self.group() } else { changing }
+    }
+}

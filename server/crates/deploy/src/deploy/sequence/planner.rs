@@ -1,0 +1,359 @@
+//! Compares a service with what is wanted, and returns its next step or the reason to wait. A pure function.
+
+use grapevine_control::wire::deploy_state::{Phase, ServiceState};
+
+#[cfg(test)]
+mod tests;
+
+/// The position of a deployment in its service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Id(pub(super) usize);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Situation {
+    pub(super) names: Vec<Name>,
+    pub(super) mode: Mode,
+    pub(super) state: ServiceState,
+    /// Whether a change awaits its result, which the change of another name would blur.
+    pub(super) is_starting: bool,
+    pub(super) standing: Standing,
+    pub(super) found: Found,
+    /// Whether the service is back, and every soak has ended.
+    pub(super) is_over: bool,
+    pub(super) answer: Answer,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Name {
+    pub(super) want: Option<Want>,
+    pub(super) duty: Option<Duty>,
+    /// The identity of its release, or 0. A revision's digest is the sum over all names.
+    pub(super) current: u64,
+    /// That of the release that it would return to.
+    pub(super) base: u64,
+    /// The digests of the revisions in which it has failed.
+    pub(super) rejected: Vec<u64>,
+    /// Whether it has changed since the service was last back.
+    pub(super) is_changing: bool,
+    /// Whether it is a `[[peer.deploy]]` table, which may only share a command with the others.
+    pub(super) is_table: bool,
+    /// Whether it must unpack a candidate in order to get a trial.
+    pub(super) has_new_offer: bool,
+}
+
+/// A new release.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Want {
+    pub(super) identity: u64,
+    pub(super) origin: Origin,
+    /// Whether it has failed in any revision.
+    pub(super) has_failed: bool,
+    /// The names that it waits for, unless they change with it.
+    pub(super) after: Vec<Id>,
+    pub(super) unpacking: Unpacking,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Origin {
+    #[default]
+    Version,
+    /// A first version, in a service that lacks other names.
+    Early,
+    /// A candidate whose trial has come with a slot.
+    Trial,
+    /// One whose trial has not, because the service was out of use.
+    Admission,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Unpacking {
+    Due,
+    /// An offered candidate has taken its place on the disk.
+    Displaced,
+    #[default]
+    Done,
+}
+
+/// The step that a name needs if it gets no new release.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Duty {
+    /// Leave a release that has failed.
+    Revert,
+    /// Leave one that works, but is no longer wanted.
+    Withdraw,
+    /// Link its release again, and make the service read it.
+    Reload,
+    Stop,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Mode {
+    #[default]
+    Running,
+    Held,
+    /// The peer is stopping, or the service has another definition.
+    Ending,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Standing {
+    #[default]
+    NeedsSlot,
+    /// A first check has yet to show whether the service ran before Grapevine.
+    Unknown,
+    Exempt(Permit),
+}
+
+/// The worst result of the deciding checks since the last reload.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Found {
+    Failure,
+    #[default]
+    Nothing,
+    /// `health` has passed, and `ready` has not.
+    Healthy,
+    Ready,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) enum Answer {
+    #[default]
+    Pending,
+    /// No server has been heard for some time.
+    Silence,
+    Granted {
+        asked: Vec<Move>,
+        names: Vec<Id>,
+        permit: Permit,
+    },
+}
+
+/// One name's part in a change: its duty, or else the release that it wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Move {
+    pub(super) id: Id,
+    pub(super) duty: Option<Duty>,
+}
+
+/// Why a change may begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Permit {
+    /// A server has granted the request. The machine that goes first has a soak.
+    Turn {
+        soak_ms: Option<u64>,
+    },
+    Trial,
+    /// The service has its slot, or is not back from a change that needed none.
+    Unfinished,
+    NoPolicy,
+    Down,
+    New,
+    /// The name is only linked, because the service cannot start yet.
+    Incomplete,
+    /// The machine has never reached a server that could count it.
+    Fallback,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Next {
+    Unpack(Id),
+    UnpackOffer(Id),
+    Change(Permit, Vec<Move>),
+    /// Refuse a trial without a slot, because the service is in use again.
+    Decline(Id),
+    Undrain,
+    /// The service is back.
+    Resume,
+    /// End the change, and return its slot.
+    Finish,
+    Wait(Wait),
+    End,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Wait {
+    Idle,
+    Held,
+    Health,
+    Slot(Vec<Move>),
+    Server(Vec<Move>),
+}
+
+pub(super) fn plan(situation: &Situation) -> Next {
+    let change = situation
+        .permitted()
+        .map(|(permit, moves)| situation.unpack(&moves, Unpacking::Done).unwrap_or(Next::Change(permit, moves)));
+    change.or_else(|| situation.come_back()).unwrap_or_else(|| situation.look_ahead())
+}
+
+impl Name {
+    fn comes_from(&self, origin: Origin) -> bool {
+        self.want.as_ref().is_some_and(|want| want.origin == origin)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.want.as_ref().is_some_and(|want| want.has_failed)
+    }
+
+    /// Any reload makes the service read this name too, so it must not be left broken beside another's change.
+    fn joins_any_change(&self) -> bool {
+        matches!(self.duty, Some(Duty::Revert | Duty::Reload))
+    }
+}
+
+impl Situation {
+    fn names(&self) -> impl Iterator<Item = (Id, &Name)> {
+        self.names.iter().enumerate().map(|(index, name)| (Id(index), name))
+    }
+
+    /// Returns whether a name belongs to the unfinished change. After a failure, so do the versions that it had left out.
+    fn is_in_hand(&self, name: &Name) -> bool {
+        let must_revert = |name: &Name| name.duty == Some(Duty::Revert);
+        name.is_changing || must_revert(name) || (name.has_failed() && self.names.iter().any(must_revert))
+    }
+
+    /// A failed holder may take anything, because any name may have the fix.
+    fn has_failed(&self) -> bool {
+        self.state.slot.is_some_and(|slot| slot.has_failed)
+    }
+
+    fn may_change(&self, name: &Name) -> bool {
+        !self.is_starting || self.has_failed() || self.is_in_hand(name)
+    }
+
+    /// Returns the change that may begin now.
+    fn permitted(&self) -> Option<(Permit, Vec<Move>)> {
+        let is_unfinished = self.state.slot.is_some() || self.is_starting;
+        let exemption = match self.standing {
+            Standing::Exempt(permit) => Some(permit),
+            Standing::NeedsSlot | Standing::Unknown => None,
+        };
+        let attempt = |permit: Permit, scope: &dyn Fn(&Name) -> bool| {
+            Some((permit, self.revision(scope))).filter(|(_, moves)| !moves.is_empty())
+        };
+        match self.mode {
+            Mode::Running => {}
+            Mode::Ending if is_unfinished => return attempt(Permit::Unfinished, &|it| it.duty == Some(Duty::Revert)),
+            Mode::Ending | Mode::Held => return None,
+        }
+
+        let is_early = |want: &Want| want.origin == Origin::Early && want.after.is_empty();
+        if let Some((id, _)) = self.names().find(|(_, name)| name.want.as_ref().is_some_and(is_early)) {
+            return Some((Permit::Incomplete, vec![Move { id, duty: None }]));
+        }
+
+        let is_own = |name: &Name| is_unfinished && (self.has_failed() || self.is_in_hand(name));
+        let is_free = |name: &Name| is_own(name) || (exemption.is_some() && self.may_change(name));
+        let is_trial = |name: &Name| name.comes_from(Origin::Trial) && self.may_change(name);
+        if self.names.iter().any(is_trial) {
+            return attempt(Permit::Trial, &|name| is_trial(name) || is_free(name));
+        }
+        let permit = if is_unfinished { Permit::Unfinished } else { exemption.unwrap_or(Permit::Unfinished) };
+        attempt(permit, &is_free).or_else(|| self.granted())
+    }
+
+    /// A grant counts only while the service still wants what it asked for.
+    fn granted(&self) -> Option<(Permit, Vec<Move>)> {
+        let Answer::Granted { asked, names, permit } = &self.answer else { return None };
+        let is_removal = asked.iter().any(|it| it.duty == Some(Duty::Stop));
+        let part = |(id, name): (Id, &Name)| {
+            let granted = asked.iter().copied().find(|it| it.id == id && names.contains(&id));
+            granted.or((name.joins_any_change() && !is_removal).then_some(Move { id, duty: name.duty }))
+        };
+        (*asked == self.request()).then(|| (*permit, self.names().filter_map(part).collect()))
+    }
+
+    fn request(&self) -> Vec<Move> {
+        self.revision(&|name| !name.comes_from(Origin::Admission))
+    }
+
+    /// Returns the moves to the best revision that changes only names in `scope`.
+    ///
+    /// That leaves out the versions that have failed. If nothing else is new, it tries once with them, because they may have
+    /// failed only for lack of each other. A table then gets one attempt alone, as it would without a shared command.
+    fn revision(&self, scope: &dyn Fn(&Name) -> bool) -> Vec<Move> {
+        if let Some((id, name)) = self.names().find(|(_, name)| name.duty == Some(Duty::Stop) && scope(name)) {
+            return vec![Move { id, duty: name.duty }];
+        }
+
+        let is_new = |moves: &Vec<Move>| moves.iter().any(|it| it.duty.is_none());
+        let untried = self.moves(scope, &|_, want| !want.has_failed);
+        if is_new(&untried) {
+            return untried;
+        }
+        let all = self.moves(scope, &|_, _| true);
+        let mut tables: Vec<_> = self.names().filter(|(_, name)| name.is_table && name.has_failed()).collect();
+        // Each success makes a new revision, in which a bad table would otherwise be first again.
+        tables.sort_by_key(|(_, name)| name.rejected.len());
+        let alone = tables.into_iter().map(|(table, _)| self.moves(scope, &|id, _| id == table));
+        std::iter::once(all).chain(alone).find(|moves| is_new(moves) && !self.is_rejected(moves)).unwrap_or(untried)
+    }
+
+    /// Returns the moves to the wanted releases that `is_chosen` selects, and the duties of the other names.
+    fn moves(&self, scope: &dyn Fn(&Name) -> bool, is_chosen: &dyn Fn(Id, &Want) -> bool) -> Vec<Move> {
+        let wants =
+            self.names().filter(|(_, name)| scope(name)).filter_map(|(id, name)| Some((id, name.want.as_ref()?)));
+        let mut taken: Vec<_> =
+            wants.filter(|(id, want)| want.origin != Origin::Early && is_chosen(*id, want)).collect();
+        let has = |taken: &[(Id, &Want)], id: Id| taken.iter().any(|(other, _)| *other == id);
+        while let Some(lacking) = taken.iter().position(|(_, want)| want.after.iter().any(|id| !has(&taken, *id))) {
+            taken.remove(lacking);
+        }
+
+        let has_duty = |name: &Name| name.duty.is_some() && scope(name);
+        if taken.is_empty() && !self.names.iter().any(has_duty) {
+            return Vec::new();
+        }
+        let moved = self.names().filter(|(id, name)| has(&taken, *id) || has_duty(name) || name.joins_any_change());
+        moved.map(|(id, name)| Move { id, duty: if has(&taken, id) { None } else { name.duty } }).collect()
+    }
+
+    fn is_rejected(&self, moves: &[Move]) -> bool {
+        let identity = |(id, name): (Id, &Name)| match moves.iter().find(|it| it.id == id).map(|it| it.duty) {
+            Some(None) => name.want.as_ref().map_or(0, |want| want.identity),
+            Some(Some(Duty::Revert | Duty::Withdraw)) => name.base,
+            Some(Some(Duty::Reload | Duty::Stop)) | None => name.current,
+        };
+        let digest = self.names().map(identity).fold(0, u64::wrapping_add);
+        self.names.iter().any(|name| name.rejected.contains(&digest))
+    }
+
+    fn unpack(&self, moves: &[Move], needed: Unpacking) -> Option<Next> {
+        let mut due = self.names().filter(|(_, name)| name.want.as_ref().is_some_and(|it| it.unpacking < needed));
+        due.find(|(id, _)| moves.contains(&Move { id: *id, duty: None })).map(|(id, _)| Next::Unpack(id))
+    }
+
+    fn come_back(&self) -> Option<Next> {
+        match (self.state.phase, self.found) {
+            (Phase::Serving, _) => (self.is_over && self.state != ServiceState::default()).then_some(Next::Finish),
+            (Phase::Undrained, Found::Ready) => Some(Next::Resume),
+            (_, Found::Healthy | Found::Ready) => Some(Next::Undrain),
+            (_, Found::Failure | Found::Nothing) => None,
+        }
+    }
+
+    /// Prepares the next change, and asks for its slot.
+    fn look_ahead(&self) -> Next {
+        match self.mode {
+            Mode::Running => {}
+            Mode::Held => return Next::Wait(Wait::Held),
+            Mode::Ending => return if self.is_starting { Next::Wait(Wait::Health) } else { Next::End },
+        }
+        if let Some((id, _)) = self.names().find(|(_, name)| name.has_new_offer && self.may_change(name)) {
+            return Next::UnpackOffer(id);
+        }
+        if self.is_starting || self.standing == Standing::Unknown {
+            return Next::Wait(Wait::Health);
+        }
+        if let Some((id, _)) = self.names().find(|(_, name)| name.comes_from(Origin::Admission)) {
+            return Next::Decline(id);
+        }
+
+        let moves = self.request();
+        if moves.is_empty() {
+            return Next::Wait(Wait::Idle);
+        }
+        let wait = if self.answer == Answer::Silence { Wait::Server } else { Wait::Slot };
+        self.unpack(&moves, Unpacking::Displaced).unwrap_or(Next::Wait(wait(moves)))
+    }
+}

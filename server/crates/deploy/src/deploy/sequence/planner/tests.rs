@@ -1,0 +1,243 @@
+//! One scenario for each decision of the planner. The service has the names [`CODE`] and [`ENV`].
+
+use grapevine_control::wire::deploy_state::HeldSlot;
+
+use super::*;
+
+const CODE: Id = Id(0);
+const ENV: Id = Id(1);
+const TURN: Permit = Permit::Turn { soak_ms: None };
+/// The identities of the live and the wanted release of each name.
+const OLD: [u64; 2] = [1, 10];
+const NEW: [u64; 2] = [2, 20];
+
+fn take(id: Id) -> Move {
+    Move { id, duty: None }
+}
+
+fn duty(id: Id, duty: Duty) -> Move {
+    Move { id, duty: Some(duty) }
+}
+
+fn asks(moves: &[Move]) -> Next {
+    Next::Wait(Wait::Slot(moves.to_vec()))
+}
+
+fn changes(permit: Permit, moves: &[Move]) -> Next {
+    Next::Change(permit, moves.to_vec())
+}
+
+/// Returns a healthy service under a policy.
+fn serving() -> Situation {
+    let names = OLD.map(|live| Name { current: live, base: live, ..Name::default() }).into();
+    Situation { names, found: Found::Ready, is_over: true, ..Situation::default() }
+}
+
+impl Situation {
+    fn with(mut self, id: Id, change: impl FnOnce(&mut Name)) -> Self {
+        change(&mut self.names[id.0]);
+        self
+    }
+
+    fn wanting(self, id: Id, want: Want) -> Self {
+        self.with(id, |name| name.want = Some(Want { identity: NEW[id.0], ..want }))
+    }
+
+    fn pushed(self, id: Id) -> Self {
+        self.wanting(id, Want::default())
+    }
+
+    fn offered(self, id: Id, origin: Origin) -> Self {
+        self.wanting(id, Want { origin, ..Want::default() })
+    }
+
+    fn rejected(self, id: Id, revision: [u64; 2]) -> Self {
+        let want = Want { has_failed: true, ..Want::default() };
+        self.wanting(id, want).with(id, |name| name.rejected.push(revision.iter().sum()))
+    }
+
+    fn granting(self, asked: &[Move], names: &[Id]) -> Self {
+        Self { answer: Answer::Granted { asked: asked.to_vec(), names: names.to_vec(), permit: TURN }, ..self }
+    }
+
+    /// The service has its slot, and has been reloaded with the new release of `id`.
+    fn changing(mut self, id: Id, phase: Phase, found: Found) -> Self {
+        self.state.slot = Some(HeldSlot { number: 1, soak_ms: 0, has_failed: false });
+        self.state.phase = phase;
+        self.names[id.0].current = NEW[id.0];
+        self.names[id.0].is_changing = true;
+        Self { found, is_starting: phase != Phase::Serving, is_over: false, ..self }
+    }
+
+    fn owing(self, id: Id, duty: Duty) -> Self {
+        self.with(id, |name| name.duty = Some(duty))
+    }
+}
+
+fn failed_holder() -> Situation {
+    let slot = Some(HeldSlot { number: 1, soak_ms: 0, has_failed: true });
+    let state = ServiceState { phase: Phase::Drained, slot, ..ServiceState::default() };
+    Situation { state, found: Found::Failure, is_over: false, ..serving() }
+}
+
+#[test]
+fn release_is_unpacked_before_its_slot_is_requested() {
+    assert_eq!(
+        plan(&serving().wanting(CODE, Want { unpacking: Unpacking::Due, ..Want::default() })),
+        Next::Unpack(CODE)
+    );
+    assert_eq!(plan(&serving().pushed(CODE)), asks(&[take(CODE)]));
+}
+
+#[test]
+fn every_duty_needs_a_slot() {
+    for due in [Duty::Revert, Duty::Withdraw, Duty::Reload, Duty::Stop] {
+        assert_eq!(plan(&serving().owing(CODE, due)), asks(&[duty(CODE, due)]));
+    }
+}
+
+#[test]
+fn failing_check_is_no_reason_to_go_ahead() {
+    assert_eq!(plan(&Situation { found: Found::Failure, ..serving().pushed(CODE) }), asks(&[take(CODE)]));
+}
+
+#[test]
+fn machine_waits_without_a_server() {
+    let cut_off = Situation { answer: Answer::Silence, ..serving().pushed(CODE) };
+    assert_eq!(plan(&cut_off), Next::Wait(Wait::Server(vec![take(CODE)])));
+}
+
+#[test]
+fn service_that_is_down_new_or_without_a_policy_needs_no_slot() {
+    for permit in [Permit::Down, Permit::New, Permit::NoPolicy] {
+        let exempt = Situation { standing: Standing::Exempt(permit), ..serving().pushed(CODE) };
+        assert_eq!(plan(&exempt), changes(permit, &[take(CODE)]));
+    }
+}
+
+#[test]
+fn first_start_waits_to_learn_whether_the_service_already_runs() {
+    assert_eq!(plan(&Situation { standing: Standing::Unknown, ..serving().pushed(CODE) }), Next::Wait(Wait::Health));
+}
+
+#[test]
+fn held_machine_ignores_a_grant() {
+    let granted = serving().pushed(CODE).granting(&[take(CODE)], &[CODE]);
+    assert_eq!(plan(&Situation { mode: Mode::Held, ..granted }), Next::Wait(Wait::Held));
+}
+
+#[test]
+fn machine_that_has_missed_settings_and_code_takes_both_in_one_change() {
+    let behind = serving().wanting(CODE, Want { after: vec![ENV], ..Want::default() });
+    assert_eq!(plan(&behind), Next::Wait(Wait::Idle));
+
+    let both = [take(CODE), take(ENV)];
+    assert_eq!(plan(&behind.pushed(ENV).granting(&both, &[CODE, ENV])), changes(TURN, &both));
+}
+
+#[test]
+fn grant_covers_only_its_request_and_its_names() {
+    let both = [take(CODE), take(ENV)];
+    let behind = serving().pushed(CODE).pushed(ENV);
+    assert_eq!(plan(&behind.clone().granting(&[take(CODE)], &[CODE])), asks(&both));
+    assert_eq!(plan(&behind.granting(&both, &[ENV])), changes(TURN, &[take(ENV)]));
+}
+
+#[test]
+fn undrain_repeats_until_ready_passes() {
+    for (phase, found, next) in [
+        (Phase::Drained, Found::Failure, Next::Wait(Wait::Health)),
+        (Phase::Drained, Found::Healthy, Next::Undrain),
+        (Phase::Undrained, Found::Healthy, Next::Undrain),
+        (Phase::Undrained, Found::Ready, Next::Resume),
+    ] {
+        assert_eq!(plan(&serving().changing(CODE, phase, found)), next);
+    }
+}
+
+#[test]
+fn slot_is_returned_only_after_the_soak() {
+    let soaking = serving().changing(CODE, Phase::Serving, Found::Ready);
+    assert_eq!(plan(&soaking), Next::Wait(Wait::Idle));
+    assert_eq!(plan(&Situation { is_over: true, ..soaking }), Next::Finish);
+}
+
+#[test]
+fn crash_in_the_soak_and_an_expired_trial_revert_in_the_same_slot() {
+    for due in [Duty::Revert, Duty::Withdraw] {
+        let soaking = serving().changing(CODE, Phase::Serving, Found::Failure).owing(CODE, due);
+        assert_eq!(plan(&soaking), changes(Permit::Unfinished, &[duty(CODE, due)]));
+    }
+}
+
+#[test]
+fn urgent_key_can_be_granted_during_the_soak_of_another_name() {
+    let soaking = serving().changing(CODE, Phase::Serving, Found::Ready).pushed(ENV);
+    assert_eq!(plan(&soaking), asks(&[take(ENV)]));
+    assert_eq!(plan(&soaking.granting(&[take(ENV)], &[ENV])), changes(TURN, &[take(ENV)]));
+}
+
+#[test]
+fn failed_holder_keeps_its_slot_and_takes_the_fix_of_any_name() {
+    assert_eq!(plan(&failed_holder()), Next::Wait(Wait::Idle));
+    for origin in [Origin::Version, Origin::Admission] {
+        assert_eq!(plan(&failed_holder().offered(ENV, origin)), changes(Permit::Unfinished, &[take(ENV)]));
+    }
+}
+
+#[test]
+fn failed_holder_can_be_removed_or_redefined() {
+    assert_eq!(plan(&failed_holder().owing(CODE, Duty::Stop)), changes(Permit::Unfinished, &[duty(CODE, Duty::Stop)]));
+    assert_eq!(plan(&Situation { mode: Mode::Ending, ..failed_holder() }), Next::End);
+}
+
+#[test]
+fn machine_that_has_recovered_declines_a_trial_without_a_slot() {
+    assert_eq!(plan(&serving().offered(CODE, Origin::Admission)), Next::Decline(CODE));
+}
+
+#[test]
+fn trial_does_not_take_along_a_version_that_may_be_halted() {
+    assert_eq!(plan(&serving().offered(CODE, Origin::Trial).pushed(ENV)), changes(Permit::Trial, &[take(CODE)]));
+}
+
+#[test]
+fn waiting_rollback_is_not_judged_together_with_a_bad_trial() {
+    let restarted = serving().changing(CODE, Phase::Draining, Found::Failure).pushed(ENV);
+    assert_eq!(plan(&restarted), Next::Wait(Wait::Health));
+    assert_eq!(plan(&restarted.owing(CODE, Duty::Revert)), changes(Permit::Unfinished, &[duty(CODE, Duty::Revert)]));
+}
+
+#[test]
+fn good_push_leaves_out_a_bad_latest_version() {
+    let rejected = serving().rejected(CODE, [NEW[0], OLD[1]]);
+    assert_eq!(plan(&rejected), Next::Wait(Wait::Idle));
+    assert_eq!(plan(&rejected.pushed(ENV)), asks(&[take(ENV)]));
+}
+
+#[test]
+fn versions_that_have_each_failed_alone_are_tried_together_once() {
+    let failing = serving().changing(ENV, Phase::Drained, Found::Failure).owing(ENV, Duty::Revert);
+    let each_alone = failing.rejected(CODE, [NEW[0], OLD[1]]).rejected(ENV, [OLD[0], NEW[1]]);
+    assert_eq!(plan(&each_alone), changes(Permit::Unfinished, &[take(CODE), take(ENV)]));
+    assert_eq!(plan(&each_alone.rejected(CODE, NEW)), changes(Permit::Unfinished, &[duty(ENV, Duty::Revert)]));
+}
+
+#[test]
+fn table_that_has_failed_beside_another_gets_one_attempt_alone() {
+    let together = serving().rejected(CODE, NEW).rejected(ENV, NEW);
+    assert_eq!(plan(&together), Next::Wait(Wait::Idle));
+
+    let table = together.with(ENV, |name| name.is_table = true);
+    assert_eq!(plan(&table), asks(&[take(ENV)]));
+    assert_eq!(plan(&table.rejected(ENV, [OLD[0], NEW[1]])), Next::Wait(Wait::Idle));
+}
+
+#[test]
+fn stopping_peer_finishes_a_revert_but_begins_nothing() {
+    let stopping = Situation { mode: Mode::Ending, ..serving() };
+    assert_eq!(plan(&stopping.clone().owing(CODE, Duty::Revert)), Next::End);
+
+    let failing = stopping.changing(CODE, Phase::Drained, Found::Failure).owing(CODE, Duty::Revert);
+    assert_eq!(plan(&failing), changes(Permit::Unfinished, &[duty(CODE, Duty::Revert)]));
+}

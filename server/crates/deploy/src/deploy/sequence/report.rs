@@ -1,0 +1,232 @@
+//! Describes the service and each of its deployments. Everything here is derived.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use grapevine_control::wire::deploy_report::{Activity, Content, Health};
+use grapevine_control::wire::slot::{Change, NameReport, Outage, Proof, ServiceReport};
+use grapevine_control::wire::trial::Progress;
+use grapevine_control::wire::turn::{Claim, Need};
+use shared::ids::Version;
+use shared::wire::deployment::Release;
+
+use crate::deploy::sequence::host::{Fit, Goal, Host, Outcome, Report};
+use crate::deploy::sequence::member::Life;
+use crate::deploy::sequence::planner::{Duty, Move};
+use crate::deploy::sequence::trial::headline;
+use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::target::{Removal, Source};
+
+impl<H: Host> Member<H> {
+    /// Returns the version whose failure here must halt the other machines.
+    fn halting_version(&self) -> Option<Version> {
+        let failed = if self.target.removal.is_none() { self.state.failed_turn } else { None };
+        failed.filter(|version| self.seen.latest.as_ref().is_none_or(|it| it.version <= *version))
+    }
+
+    fn stop_failure(&self) -> Option<&String> {
+        if self.target.removal == Some(Removal::Stopped) { self.recovery.problem.as_ref() } else { None }
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// The service comes first, so that a server knows of a trial's slot before it sees the trial end.
+    pub(super) fn publish(&self) {
+        // A state that cannot be read may have a slot.
+        if self.members.iter().any(|member| matches!(member.life, Life::Running | Life::Ended)) {
+            self[Id(0)].host.report_service(self.report_service());
+        }
+        let budget_ms = self.budget_ms();
+        self.ids().for_each(|id| self[id].host.report(self.report(id, budget_ms)));
+    }
+
+    fn asked(&self, id: Id) -> Option<(Move, Change)> {
+        self.request.as_ref()?.changes.iter().copied().find(|(part, _)| part.id == id)
+    }
+
+    fn report_service(&self) -> ServiceReport {
+        let name = |id: Id| {
+            let member = &self[id];
+            let want = self.asked(id).filter(|(part, _)| part.duty.is_none()).and_then(|_| self.want(id));
+            // A single run vouches for nothing, because its service may never start.
+            let is_witness = !self.is_one_run && !member.has_other_name();
+            NameReport {
+                name: member.key,
+                live: if is_witness { member.state.releases.live.as_ref().map(|live| live.version) } else { None },
+                wants: self.asked(id).map(|(_, change)| change),
+                after: want.into_iter().flat_map(|want| want.after).map(|id| id.0).collect(),
+                is_changing: self.is_changing(id),
+                made: if member.is_active() { member.state.made } else { None },
+                rejected: member.halting_version(),
+            }
+        };
+        // After a restart, the machine would continue in a slot that is still on its disk.
+        let saved = self.members.iter().filter(|it| it.loaded.is_ok()).find_map(|it| it.saved.service.as_ref()?.slot);
+        let declared: BTreeSet<_> = self.members.iter().filter_map(|member| member.target.service_name()).collect();
+        let has_failed = |id: Id| self[id].pursuit.retry.problem.is_some() || self[id].recovery.problem.is_some();
+
+        ServiceReport {
+            declared: declared.into_iter().map(str::to_owned).collect(),
+            names: self.ids().map(name).collect(),
+            slot: self.state.slot.or(saved).map(|slot| slot.number),
+            request: self.request.as_ref().map(|_| self.number),
+            is_retry: self.ids().any(|id| self.asked(id).is_some() && has_failed(id)),
+            outage: match self.state.slot {
+                Some(slot) => slot.has_failed.then_some(Outage::Failed),
+                None if saved.is_some() => Some(Outage::Failed),
+                None => (!self.is_starting && self.is_down()).then_some(Outage::Down),
+            },
+        }
+    }
+
+    fn report(&self, id: Id, budget_ms: u64) -> Report {
+        let member = &self[id];
+        let rollout = member.state.trial.as_ref().filter(|it| member.link.leads_to(&it.release)).map(|it| it.rollout);
+        let health = self.health(id);
+        let mut trial = member.participation.report.clone();
+        if health != Health::Passed
+            && let Some(trial) = &mut trial
+            && let Progress::Healthy { attempt } = trial.progress
+        {
+            trial.progress = Progress::Trying { attempt };
+        }
+        let is_soaking = member.unproven().is_some() && !member.state.must_reload && member.recovery.problem.is_none();
+        let is_waiting = self.asked(id).is_none() && member.activity == Activity::Idle;
+        let awaited = if is_waiting { self.awaited(id).first().cloned() } else { None };
+
+        Report {
+            link: member.link.clone(),
+            live: member.state.live_release(),
+            runs: member.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout }),
+            activity: if is_soaking { member.activity.max(Activity::Activating) } else { member.activity },
+            drift: member.pursuit.drift.clone(),
+            outcome: member.seen.version.as_ref().and_then(|goal| self.outcome(id, goal)),
+            trial,
+            is_bystander: member.is_bystander(),
+            claim: Claim { number: self.number, need: self.need(id), budget_ms },
+            hold: member.state.hold,
+            policy: member.state.policy.clone(),
+            awaited: awaited.or_else(|| self.awaited_by_offer(id)),
+            missing: self.missing(id),
+            has_started: self.has_started(id),
+            is_reloading: member.state.must_reload && member.activity != Activity::Idle,
+            is_drained: self.is_drained(),
+            is_one_run: self.is_one_run,
+            fit: self.fit(id),
+            has_stop_failed: member.stop_failure().is_some(),
+            is_check_unproven: self.is_unproven(member.check),
+            pushes: member.pursuit.pushes,
+            health,
+        }
+    }
+
+    fn health(&self, id: Id) -> Health {
+        let member = &self[id];
+        if let Some(message) = member.stop_failure() {
+            Health::Unhealthy(headline(message).to_owned())
+        } else if member.linked().is_some() && !self.missing(id).is_empty() {
+            // Being linked is all that it can do for now.
+            Health::Passed
+        } else if member.has_run()
+            && let Some(reason) = &member.reload_failure
+        {
+            Health::ReloadFailed(reason.clone())
+        } else if member.linked().is_none() || (member.state.must_reload && member.state.releases.pending.is_some()) {
+            Health::Unknown
+        } else {
+            self[member.check].health.clone()
+        }
+    }
+
+    /// A fleet configuration reports its failure before its services have recovered, which would let the next machine follow.
+    fn need(&self, id: Id) -> Need {
+        let member = &self[id];
+        let broken = member.state.made.filter(|made| made.proof == Proof::Failed).map(|made| made.change.version);
+        let failed = member.halting_version().max(broken).map_or(Need::None, Need::Failed);
+        let is_changing = self.is_changing(id) && self.state.slot.is_some_and(|slot| !slot.has_failed);
+        if self.asked(id).is_some() {
+            if member.activity == Activity::Idle { Need::Wanted } else { Need::Taken }
+        } else if is_changing && (failed == Need::None || member.target.source != Source::ConfigFrom) {
+            Need::Taken
+        } else {
+            failed
+        }
+    }
+
+    /// Returns the result for the latest version, once there is one. A failure waits for the end of its revert.
+    fn outcome(&self, id: Id, goal: &Goal) -> Option<Outcome> {
+        let member = &self[id];
+        let pursuit = &member.pursuit;
+        let outcome = |result| Some(Outcome { update: Arc::clone(&goal.update), pushes: pursuit.pushes, result });
+        let failure = |message: String| outcome(Some(Err(self.explain(id, message))));
+        if member.target.removal.is_some() || pursuit.goal.as_ref() != Some(goal) {
+            return None;
+        }
+        if self.is_held() && self.is_one_run {
+            return failure("the machine is held; run `grapevine machines unhold MACHINE`".to_owned());
+        }
+
+        let has_content = |release: &Release| member.has_content(release, goal);
+        let is_due = self.due_version(id).is_some();
+        let of_duty = if is_due { None } else { member.recovery.problem.as_ref() };
+        if let Some(problem) = pursuit.retry.problem.as_ref().or(of_duty) {
+            return failure(problem.clone());
+        }
+        let is_about_to_revert = member.leaving == Some(Duty::Revert) && self.state.slot.is_some();
+        if (member.activity != Activity::Idle || is_about_to_revert) && member.state.trial.is_none() {
+            return if pursuit.is_repairing() { outcome(None) } else { None };
+        }
+        if is_due {
+            let damage = pursuit.damage.as_ref().map(|message| format!("\n{message}")).unwrap_or_default();
+            return match member.rejection(goal) {
+                Some(rejection) => failure(format!("{}{damage}", rejection.message)),
+                None if pursuit.is_repairing() => outcome(None),
+                None => None,
+            };
+        }
+
+        let live = member.state.releases.live.as_ref();
+        let is_done = match &member.state.trial {
+            Some(_) if member.successor().is_some() => false,
+            Some(_) if live.is_none_or(|live| live.content != goal.content) => {
+                return failure("a candidate runs instead".to_owned());
+            }
+            Some(_) => true,
+            None if !self.missing(id).is_empty() => member.linked().is_some_and(has_content),
+            // A success is reported together with a health result that is at least as new.
+            None => {
+                member.linked() == live
+                    && !member.state.must_reload
+                    && pursuit.inspection_ms > 0
+                    && !pursuit.is_unchecked
+            }
+        };
+        if is_done { outcome(Some(Ok(()))) } else { None }
+    }
+
+    /// Begins the message of a failed version with the state of the live release, if that does not work either.
+    pub(super) fn explain(&self, id: Id, message: String) -> String {
+        let Some(Release { version, .. }) = &self[id].state.releases.live else { return message };
+        match self.health(id) {
+            Health::Passed | Health::Unknown => message,
+            Health::Unhealthy(reason) => {
+                format!("the service may be down: v{version} is unhealthy: {reason}\n{message}")
+            }
+            Health::ReloadFailed(reason) => {
+                format!("the service may be down: reloading v{version} fails: {reason}\n{message}")
+            }
+        }
+    }
+
+    fn fit(&self, id: Id) -> Fit {
+        let member = &self[id];
+        let working = member.state.trial.as_ref().map(|trial| &trial.release).or(member.state.releases.live.as_ref());
+        match working {
+            Some(_) if member.has_other_name() || self.is_moving(id) => Fit::Inherited,
+            Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
+            Some(_) => Fit::OtherAttributes,
+            None if self.twins(id).next().is_none() => Fit::Absent,
+            None => Fit::Inherited,
+        }
+    }
+}

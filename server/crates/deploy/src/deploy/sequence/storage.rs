@@ -1,0 +1,180 @@
+//! Reads and writes the deployments' state files, which also hold the service's state.
+//!
+//! Every file is written before the step that depends on it. So after a crash, each has the state from either before or after
+//! the last save, and the service can continue from any of them.
+
+use grapevine_control::wire::deploy_state::{HeldSlot, Phase, ServiceState, State, TrialStep};
+
+use crate::deploy::sequence::host::{Host, Task};
+use crate::deploy::sequence::member::Life;
+use crate::deploy::sequence::planner::Duty;
+use crate::deploy::sequence::{Id, Member, Sequence};
+
+impl<H: Host> Member<H> {
+    pub(super) async fn read(&mut self) {
+        let link = self.host.observe().await;
+        if std::mem::replace(&mut self.link, link) != self.link {
+            self.pursuit.restart();
+        }
+        self.loaded = self.host.load().await.map(|stored| {
+            if self.state == self.saved {
+                self.state = stored.clone();
+            }
+            self.saved = stored;
+        });
+    }
+
+    /// Forgets what does not apply to this definition, and finds the steps that a crash may have cut short.
+    fn take_up(&mut self, is_one_run: bool) {
+        let fingerprint = self.target.fingerprint();
+        let has_other_name = self.has_other_name();
+        let state = &mut self.state;
+        state.trial.take_if(|trial| trial.step == TrialStep::Unpacked);
+        if has_other_name {
+            state.policy = None;
+            state.made = None;
+        }
+        // A rejection belongs to the content and the definition together.
+        if has_other_name || state.rejected.as_ref().is_none_or(|it| it.configuration != fingerprint) {
+            state.rejected = None;
+            state.failed_turn = None;
+        }
+        if is_one_run {
+            self.pardon();
+        }
+
+        let State { releases, trial, is_undraining, must_reload, restarts, .. } = &mut self.state;
+        if releases.pending.is_some() && trial.is_none() && !*is_undraining {
+            *must_reload = true;
+            *restarts += u32::from(self.life == Life::Booting && releases.live.is_some());
+        }
+        if self
+            .unproven()
+            .zip(self.state.rejected.as_ref())
+            .is_some_and(|(it, rejection)| it.version == rejection.version)
+        {
+            self.leaving = Some(Duty::Revert);
+        }
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// Reads the inputs, and the disk of each deployment for which something is new or due.
+    pub(super) async fn refresh(&mut self) {
+        let now_ms = self.round_ms;
+        for member in self.members.iter_mut().filter(|member| member.life != Life::Ended) {
+            let mut wanted = member.wanted();
+            if wanted.revision != member.seen.revision || now_ms >= member.pursuit.inspection_ms {
+                member.read().await;
+                wanted = member.wanted();
+            }
+            member.seen = wanted;
+        }
+
+        let is_new = |id: &Id| matches!(self[*id].life, Life::Booting | Life::Redefined) && self[*id].loaded.is_ok();
+        let new: Vec<_> = self.ids().filter(is_new).collect();
+        if !new.is_empty() {
+            self.take_up(&new);
+            // Servers need the live versions now, although the rest may take long.
+            self.publish();
+        }
+        for id in new {
+            self[id].loaded = self[id].host.perform(Task::AwaitOrphan).await;
+        }
+    }
+
+    /// Continues where an earlier sequence has stopped.
+    fn take_up(&mut self, new: &[Id]) {
+        let is_legacy = self.members.iter().all(|member| member.state.service.is_none());
+        let is_boot = self.members.iter().all(|member| member.life == Life::Booting);
+        let is_one_run = self.is_one_run;
+        for &id in new {
+            self[id].take_up(is_one_run);
+            self[id].life = Life::Running;
+            self.recall_trial(id);
+            if let Some(stored) = if is_legacy { self.convert(id) } else { self[id].state.service.clone() } {
+                // The load balancer may have taken the machine back, as after a reboot.
+                let phase = if stored.phase == Phase::Drained { Phase::Draining } else { stored.phase };
+                let mut names = [&self.state.names[..], &stored.names].concat();
+                names.sort();
+                names.dedup();
+                self.state = ServiceState {
+                    phase: phase.min(self.state.phase),
+                    slot: self.state.slot.or(stored.slot),
+                    names,
+                    ..stored
+                };
+            }
+        }
+
+        self.recall_checks(is_boot);
+        for &id in new {
+            self[id].stays_linked = !self.works_without(id);
+        }
+        // A crash between two swaps has left half a revision, which the service must not load.
+        if self.members.iter().any(|it| it.unproven().is_some_and(|release| !it.link.leads_to(release))) {
+            self.abandon();
+        }
+    }
+
+    /// Derives the service's state from the flags that Grapevine 0.5.0 keeps for each name.
+    fn convert(&self, id: Id) -> Option<ServiceState> {
+        let member = &self[id];
+        let State { releases, trial, must_undrain, is_undraining, .. } = &member.state;
+        let is_swapping = trial.as_ref().map_or(releases.pending.is_some() && member.has_run(), |it| {
+            it.step == TrialStep::Trying && it.soak.is_none()
+        });
+        let phase = match (must_undrain, is_undraining) {
+            (true, true) => Phase::Undraining,
+            (true, false) => Phase::Draining,
+            (false, _) => Phase::Undrained,
+        };
+        let slot = self.is_paced().then_some(HeldSlot { number: self.number, soak_ms: 0, has_failed: false });
+        (*must_undrain || is_swapping).then(|| ServiceState {
+            phase,
+            slot,
+            names: vec![member.key],
+            ..ServiceState::default()
+        })
+    }
+
+    /// Writes each state that has changed, with the flags that Grapevine 0.5.0 reads after a downgrade.
+    pub(super) async fn save(&mut self) -> Result<(), String> {
+        let service = Some(self.state.clone()).filter(|state| *state != ServiceState::default());
+        let first = self.ids().find(|id| self[*id].is_usable());
+        let is_drained = self.is_drained();
+        let has_passed = self.state.phase >= if self.has_drain() { Phase::Undraining } else { Phase::Serving };
+
+        let mut result = Ok(());
+        for id in self.ids() {
+            let is_keeper = Some(id) == first || self.is_changing(id) || self[id].state.service.is_some();
+            let check = &self[self[id].check];
+            let must_undrain = is_keeper && is_drained && check.decides;
+            let record = check.record.clone();
+            let member = &mut self[id];
+            if member.life == Life::Running {
+                member.state.service = if is_keeper { service.clone() } else { None };
+                member.state.must_undrain = must_undrain;
+                member.state.is_undraining = has_passed && member.unproven().is_some() && !member.state.must_reload;
+                if member.is_in_use() {
+                    member.state.passed_check = record.passed;
+                    member.state.proven_check = record.proven;
+                }
+            }
+
+            if member.state != member.saved && member.loaded.is_ok() {
+                match member.host.perform(Task::Save(Box::new(member.state.clone()))).await {
+                    Ok(()) => member.saved = member.state.clone(),
+                    Err(message) => result = Err(message),
+                }
+            }
+        }
+        result
+    }
+
+    /// Saves the state if the disk allows, and reports it.
+    pub(super) async fn commit(&mut self) {
+        drop(self.save().await);
+        self.publish();
+    }
+}

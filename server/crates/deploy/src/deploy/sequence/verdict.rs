@@ -1,0 +1,256 @@
+//! Draws the conclusions from the checks: a change has passed, must be reverted, or has left the service failing.
+
+use grapevine_control::rollout::participant::remember;
+use grapevine_control::wire::deploy_report::{Activity, Health};
+use grapevine_control::wire::deploy_state::{FailedTrial, Phase, Rejection, ServiceState};
+use grapevine_control::wire::slot::Proof;
+use shared::wire::deployment::{DeploymentState, Release};
+
+use crate::deploy::sequence::digest::identity;
+use crate::deploy::sequence::health::CheckId;
+use crate::deploy::sequence::host::{Fault, Host, Task};
+use crate::deploy::sequence::planner::{Duty, Found};
+use crate::deploy::sequence::version::Retry;
+use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::target::Source;
+
+/// How long the workers of a failed release may still answer after the first pass of the release that replaces it.
+const OVERLAP_MS: u64 = 2000;
+
+impl<H: Host> Member<H> {
+    /// Returns whether it has a version that it would revert if that failed.
+    pub(super) fn is_on_probation(&self) -> bool {
+        self.unproven().is_some() && (self.base().is_some() || !self.stays_linked)
+    }
+
+    /// Records whether the service works with the latest change that was not a trial.
+    pub(super) fn note_result(&mut self, works: bool) {
+        self.pursuit.is_unchecked = false;
+        if self.state.trial.is_none()
+            && let Some(made) = self.state.made.as_mut().filter(|it| it.proof != Proof::Settled)
+        {
+            made.proof = if works { made.proof.max(Proof::None) } else { Proof::Failed };
+        }
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    /// A service that is on its way back passes only once it is there. But one table's failure says nothing about another.
+    pub(super) fn note_pass(&mut self, check: CheckId, runner: Id) {
+        let is_on_its_way = self.state.phase != Phase::Serving && (self.is_starting || self.found() == Found::Ready);
+        if is_on_its_way || !self.family(runner).any(|id| self[id].is_active()) {
+            return;
+        }
+
+        let is_soaking = self.state.soak_ms > 0 || self.members.iter().any(|it| it.state.trial.is_some());
+        self[check].patience_ms = self[check].patience_ms.min(self.now_ms() + if is_soaking { 0 } else { OVERLAP_MS });
+        self[check].record.passed = Some(self[runner].health_fingerprint.clone());
+        self[check].health = Health::Passed;
+        self[check].decides = true;
+        for member in self.members.iter_mut().filter(|member| member.check == check) {
+            member.note_result(member.reload_failure.is_none());
+        }
+    }
+
+    pub(super) fn note_failure(&mut self, check: CheckId, fault: Fault) {
+        if self.state == ServiceState::default() && !self[check].members.iter().any(|id| self[*id].is_active()) {
+            return;
+        }
+        let decides = self.deciding_checks().iter().any(|(deciding, _)| *deciding == check);
+        if decides {
+            self.well_since_ms = None;
+        }
+        // A check that has never passed may be wrong itself, so it counts against no release that is already running.
+        let counts = decides && !self.is_held() && (self.is_starting || !self.is_unproven(check));
+        if self.now_ms() < self[check].patience_ms || (counts && self.blame(check, &fault.message)) {
+            return self[check].doubt();
+        }
+
+        let is_news = std::mem::replace(&mut self[check].health, Health::Unhealthy(fault.headline)) <= Health::Unknown;
+        if !self.is_unproven(check) {
+            self[check].record.passed = None;
+        }
+        for id in self[check].members.clone() {
+            self[id].note_result(false);
+            if is_news && self[id].unproven().is_some() && !self[id].is_on_probation() {
+                self.retry_duty(id, fault.message.clone());
+            }
+        }
+        if decides {
+            self.give_up();
+        }
+    }
+
+    /// Rejects the releases that a failure in the deployments of `check` counts against. Returns whether there are any.
+    ///
+    /// Those of the current change come before a candidate that has already passed, and a candidate before versions, which
+    /// have usually passed elsewhere and get their chance after its revert. Versions fail together.
+    pub(super) fn blame(&mut self, check: CheckId, message: &str) -> bool {
+        if self.members.iter().any(|member| member.leaving == Some(Duty::Revert)) {
+            // If the revert is about to begin, the failure needs no report of its own.
+            return self.is_starting;
+        }
+        let suspicion = |id: Id| {
+            let member = &self[id];
+            let rollout = member.state.trial.as_ref().map(|trial| trial.rollout);
+            let is_suspect =
+                member.is_on_probation() || (rollout.is_some() && (member.check == check || self[check].decides));
+            is_suspect.then(|| {
+                (member.is_on_probation() || self.is_changing(id), rollout.is_some() && member.check == check, rollout)
+            })
+        };
+        let Some(worst) = self.ids().filter_map(suspicion).max() else { return false };
+
+        for id in self.ids().filter(|id| suspicion(*id) == Some(worst)).collect::<Vec<_>>() {
+            let table = self[check].members.first().filter(|first| self[**first].check != self[id].check);
+            let table = table.map(|table| format!("{}: ", self[*table].target.name())).unwrap_or_default();
+            self.reject(id, &format!("{table}{message}"));
+        }
+        true
+    }
+
+    /// Records that the current release of `id` has failed in the current revision.
+    pub(super) fn reject(&mut self, id: Id, message: &str) {
+        let Some(Release { file, version, content, .. }) = self[id].current().cloned() else { return };
+        let digest = self.members.iter().filter_map(Member::current).map(identity).fold(0, u64::wrapping_add);
+        let may_halt = self.is_paced() || self[id].target.source == Source::ConfigFrom;
+        let has_left_out = self.ids().any(|it| it != id && self.want(it).is_some_and(|want| want.has_failed));
+        let may_retry = has_left_out && self.is_changing(id);
+
+        let member = &mut self[id];
+        let restored = member.state.releases.live.as_ref().map(|live| format!("restored v{}; ", live.version));
+        let advice = format!("{message}\n{}push again to retry", restored.unwrap_or_default());
+        let rejection = Rejection { file, version, configuration: member.target.fingerprint(), message: advice };
+        member.leaving = Some(Duty::Revert);
+        member.recovery = Retry::default();
+        remember(&mut member.state.rejected_revisions, digest);
+
+        if let Some(trial) = &member.state.trial {
+            member.state.failed_trial = Some(FailedTrial { rollout: trial.rollout, content, rejection });
+            member.fail_candidate(message, may_retry);
+        } else {
+            member.log_rejection(&rejection);
+            member.state.rejected = Some(rejection);
+            member.state.failed_turn = may_halt.then_some(version);
+        }
+    }
+
+    /// Undoes the swaps of a change that could not be completed. That is no fault of its releases.
+    pub(super) fn abandon(&mut self) {
+        for member in self.members.iter_mut().filter(|member| member.state.must_reload) {
+            if member.unproven().is_some() || member.state.trial.as_ref().is_some_and(|it| it.soak.is_none()) {
+                member.leaving = Some(Duty::Revert);
+            }
+        }
+    }
+
+    /// Stops waiting for a service that has nothing left to revert. It keeps its slot, and is still checked.
+    pub(super) fn give_up(&mut self) {
+        match &mut self.state.slot {
+            Some(slot) => slot.has_failed = true,
+            None => self.state.names.clear(),
+        }
+        self.end_start();
+    }
+
+    pub(super) fn resume_service(&mut self) {
+        self.state.phase = Phase::Serving;
+        for member in self.members.iter().filter(|member| member.activity == Activity::Reverting) {
+            member.current().filter(|it| member.is_live(it)).inspect(|it| member.log_live(it));
+        }
+        self.end_start();
+    }
+
+    fn end_start(&mut self) {
+        self.is_starting = false;
+        for member in &mut self.members {
+            member.activity = Activity::Idle;
+            member.state.restarts = 0;
+        }
+        for (check, runner) in
+            self.running_checks().filter(|(it, _)| self[*it].found == Found::Ready).collect::<Vec<_>>()
+        {
+            self.note_pass(check, runner);
+        }
+    }
+
+    /// Returns whether the service is undrained, passes its checks, and runs what has been linked for it.
+    fn is_back(&self) -> bool {
+        let is_unread = |id: Id| self.is_changing(id) && self[id].reload_failure.is_some();
+        self.state.phase == Phase::Serving && self.found() == Found::Ready && !self.ids().any(is_unread)
+    }
+
+    /// Returns whether a check has passed that began `soak_ms` after the service was back.
+    pub(super) fn has_soaked(&self, soak_ms: u64) -> bool {
+        let Some(since_ms) = self.well_since_ms else { return false };
+        let is_late =
+            |(check, _): (CheckId, Id)| self[check].latest_ms.is_some_and(|(at_ms, _)| at_ms >= since_ms + soak_ms);
+        self.is_back() && (soak_ms == 0 || self.deciding_checks().into_iter().all(is_late))
+    }
+
+    /// A clean stop or a hold cuts a soak short, because the machine may not return for long.
+    fn is_interrupted(&self) -> bool {
+        (self[Id(0)].seen.is_stopping || self.is_held()) && self.is_back()
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_interrupted()
+            || (self.has_soaked(self.state.soak_ms) && !self.ids().any(|id| self.awaits_confirmation(id)))
+    }
+
+    pub(super) async fn review_soak(&mut self) {
+        if self.is_back() {
+            self.state.slot.iter_mut().for_each(|slot| slot.has_failed = false);
+            if self.well_since_ms.is_none() && !self.is_held() {
+                self.well_since_ms = Some(self.now_ms());
+                self.members.iter_mut().for_each(Member::begin_soak);
+            }
+        }
+
+        for id in self.ids() {
+            let member = &self[id];
+            let is_working =
+                member.leaving.is_none() && !member.state.must_reload && self[member.check].health == Health::Passed;
+            // A table that has no way back need not wait for another that is failing.
+            let has_passed = || {
+                self.has_soaked(self.state.soak_ms)
+                    || self.is_interrupted()
+                    || (!member.is_on_probation() && !self.is_starting && self.found() == Found::Failure)
+            };
+            if let Some(release) = member.unproven().filter(|it| is_working && member.link.leads_to(it) && has_passed())
+            {
+                self.accept(id, release.clone()).await;
+            }
+        }
+    }
+
+    /// Makes the linked release, which works, the live one.
+    pub(super) async fn accept(&mut self, id: Id, release: Release) {
+        // The service has left the former path, so a return to it is a first release again.
+        for twin in self.twins(id).filter(|twin| self[*twin].target.removal.is_some()).collect::<Vec<_>>() {
+            let twin = &mut self[twin];
+            let previous = twin.current().cloned().or(twin.state.releases.previous.take());
+            twin.state.releases = DeploymentState { previous, ..DeploymentState::default() };
+            twin.state.trial = None;
+            twin.state.replaced = None;
+            twin.leaving = None;
+        }
+
+        let member = &mut self[id];
+        member.attempt(Task::KeepSeeds).await;
+        member.log_live(&release);
+        // A candidate that has failed here may yet be promoted.
+        let failed_trial = member.state.failed_trial.take().filter(|it| it.rejection.version > release.version);
+        member.pardon();
+        member.state.failed_trial = failed_trial;
+        member.note_live(&release);
+
+        let previous = member.base().cloned().or(member.state.releases.previous.take());
+        member.state.releases = DeploymentState { live: Some(release), previous, pending: None };
+        member.state.trial = None;
+        member.state.name = Some(member.target.name().to_string());
+        member.leaving = None;
+        member.recovery = Retry::default();
+        member.must_prune = true;
+    }
+}

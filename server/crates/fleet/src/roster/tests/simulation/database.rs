@@ -1,0 +1,134 @@
+//! The simulated database, which both hosts' drivers share.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use grapevine_control::rollout::gate::{Coordination, Ledger};
+use grapevine_control::wire::rollout::{Pulse, Rollout};
+use grapevine_control::wire::turn::{PolicyRecord, Turns};
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::turns::Agenda;
+use shared::gossip::runtime::millis;
+use shared::ids::{FileId, Version};
+use shared::wire::update::FileUpdate;
+use tokio::time::Instant;
+
+use super::definition::NAMES;
+use super::machine::IS_TRACED;
+use super::name::Name;
+use crate::rollout_driver::RESTORED;
+use crate::rollout_driver::backend::Backend;
+use crate::roster::Roster;
+
+pub(crate) struct Database {
+    pub(crate) now_ms: u64,
+    pub(crate) names: [Name; 3],
+    pub(crate) restored: Turns,
+    pub(crate) pulse: Pulse,
+}
+
+/// Has a host's roster and the database during a step, and placeholders otherwise.
+pub(crate) struct Lender {
+    pub(crate) roster: RefCell<Roster>,
+    pub(crate) database: RefCell<Database>,
+}
+
+impl Database {
+    pub(crate) fn new() -> Self {
+        let names = NAMES.each_ref().map(|name| Name::new(name.name.as_str()));
+        Self { now_ms: 0, names, restored: Turns::default(), pulse: Pulse::default() }
+    }
+
+    fn ledger(&self, has_rollout: impl Fn(&Rollout) -> bool) -> Ledger {
+        let row = |name: &Name| {
+            let rollout = name.rollout.as_ref().filter(|it| has_rollout(it)).cloned();
+            let latest = name.latest.as_ref().map(|latest| latest.version);
+            (name.file.clone(), Coordination { rollout, turns: name.turns.clone(), latest })
+        };
+        let restored = Coordination { turns: self.restored.clone(), ..Coordination::default() };
+        self.names
+            .iter()
+            .filter(|it| it.latest.is_some())
+            .map(row)
+            .chain([(RESTORED.parse().unwrap(), restored)])
+            .collect()
+    }
+}
+
+impl Backend for Rc<Lender> {
+    fn roster<T>(&self, access: impl FnOnce(&mut Roster) -> T) -> T {
+        access(&mut self.roster.borrow_mut())
+    }
+
+    fn serve(&self, _candidates: Vec<Arc<FileUpdate>>) {}
+
+    async fn agenda(&self) -> Result<Agenda, StoreError> {
+        let database = self.database.borrow();
+        let names = || database.names.iter();
+        Ok(Agenda {
+            files: database.ledger(Rollout::is_active),
+            policies: names().filter_map(|it| Some((it.file.clone(), it.policy.clone()?))).collect(),
+            unsettled: names()
+                .filter_map(|it| Some((it.file.clone(), it.rollout.as_ref()?.keeps_candidate())))
+                .collect(),
+            now_ms: database.now_ms,
+            ..Agenda::default()
+        })
+    }
+
+    async fn recover_policies(&self, _newer: BTreeSet<PolicyRecord>) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {
+        let Database { pulse, now_ms, .. } = &mut *self.database.borrow_mut();
+        pulse.beat(millis(awake_since.elapsed()), *now_ms);
+        Ok(pulse.clone())
+    }
+
+    async fn latest_versions(&self, files: &[FileId]) -> Result<BTreeMap<FileId, Version>, StoreError> {
+        let database = self.database.borrow();
+        let asked = database.names.iter().filter(|name| files.contains(&name.file));
+        Ok(asked.filter_map(|name| Some((name.file.clone(), name.latest.as_ref()?.version))).collect())
+    }
+
+    async fn rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError> {
+        Ok(self.database.borrow().names.iter().find(|name| name.file == file).and_then(|name| name.rollout.clone()))
+    }
+
+    async fn change<T: Send + 'static>(
+        &self,
+        files: BTreeSet<FileId>,
+        change: impl FnOnce(&mut Ledger, u64) -> T + Send + 'static,
+    ) -> Result<(Ledger, T), StoreError> {
+        let database = &mut *self.database.borrow_mut();
+        let mut ledger = database.ledger(|_| true);
+        ledger.retain(|file, stored| files.contains(file) || !stored.turns.slots.is_empty());
+        ledger.values_mut().for_each(Coordination::end_stale_rollout);
+        let result = change(&mut ledger, database.now_ms);
+
+        for (file, Coordination { rollout, turns, .. }) in &mut ledger {
+            if *IS_TRACED {
+                let slots: Vec<_> = turns.slots.iter().map(|slot| (slot.machine.0[0], slot.purpose)).collect();
+                let trials: Vec<_> =
+                    rollout.iter().flat_map(|it| &it.trials).map(|(id, it)| (id.0[0], &it.state)).collect();
+                println!(
+                    "{} server: {file} {slots:?} {:?} {trials:?}",
+                    database.now_ms,
+                    rollout.as_ref().map(|it| &it.state)
+                );
+            }
+            let Some(name) = database.names.iter_mut().find(|name| name.file == *file) else {
+                database.restored = turns.clone();
+                continue;
+            };
+            name.turns = turns.clone();
+            name.rollout = rollout.take();
+            name.promote();
+            rollout.clone_from(&name.rollout);
+        }
+        Ok((ledger, result))
+    }
+}
