@@ -95,7 +95,7 @@ async fn report_pushed(
         drop(writeln!(io::stderr(), "dashboard: {page}"));
     }
     if let Some(stages) = &published.stages {
-        if let Some(note) = rollout::unstaged(stages) {
+        for note in rollout::unstaged(stages).as_deref().into_iter().chain(rollout::old_server(stages)) {
             warn!("{note}");
         }
         if stages.is_open() && waiting.wait.is_none() && !json {

@@ -345,9 +345,7 @@ async fn start_supervisor(
         fleet.share(db.clone()).await.context("failed to load the shared roster")?;
     }
     fleet.record_deployments_in(store.clone()).await.context("failed to load the live versions")?;
-    if is_restored {
-        fleet.presume_slots(store).await.context("failed to reserve the machines' slots")?;
-    }
+    fleet.presume_slots(store, is_restored).await.context("failed to reserve the machines' slots")?;
     fleet.drive_rollouts_in(store.clone());
     if is_restored {
         config.contacts.extend(recovery::contacts(&fleet));

@@ -36,7 +36,9 @@ use crate::fleet_configuration::published::configuration_is_pushed_staged_and_ro
 use crate::gate::limit_holds_while_a_host_is_killed;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::services::names_of_a_service_share_one_limit;
-use crate::staged::faults::{machines_return_a_newer_policy, other_host_finishes_the_rollout};
+use crate::staged::faults::{
+    machine_counts_as_a_holder_after_a_restore, machines_return_a_newer_policy, other_host_finishes_the_rollout,
+};
 use crate::staged::notifications::{each_event_is_announced_once, outages_outlast_a_restart};
 use crate::staged::schedule::random_operations_break_no_promise;
 use crate::staged::targets::broken_machine_counts_until_it_is_held_or_forgotten;
@@ -274,6 +276,19 @@ async fn restored_database_recovers_a_newer_policy() {
     };
     let back_up = |_: &_| storage.database.copy_to(&copy.database);
     machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_database_waits_for_a_machine_that_may_have_a_slot() {
+    let storage = Storage::new();
+    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
+    let restore = |host: &mut Fleet, _: &_| {
+        host.server.kill();
+        host.server.variables = copy.variables();
+        host.server.restart();
+    };
+    let back_up = |_: &_| storage.database.copy_to(&copy.database);
+    machine_counts_as_a_holder_after_a_restore(&mut storage.first_host(&[]), back_up, restore).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -51,6 +51,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         halted: halt.as_ref().map(|halt| halt.message.clone()),
         halt,
         blocked,
+        keeps_slots: true,
         held,
         unstaged,
     }

@@ -72,6 +72,13 @@ pub fn unstaged(stages: &StagesOut) -> Option<String> {
     Some(printable(&format!("the stages do not cover {}: {reason}", listed(names))))
 }
 
+/// Warns about a server that lifts the limit after a failure.
+#[doc(hidden)] // internal
+pub fn old_server(stages: &StagesOut) -> Option<&'static str> {
+    (!stages.keeps_slots)
+        .then_some("the server is too old to keep to max-parallel after a failure; upgrade it to Grapevine 0.6.0")
+}
+
 /// Describes an open rollout, or the machines that have yet to leave one that has ended.
 pub(crate) fn activity(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     if stages.is_open() { Some(progress(owner, name, stages)) } else { reverting(owner, name, stages) }

@@ -77,15 +77,17 @@ impl Fleet {
         self.spawn(Driver::new(Server { fleet: self.clone(), store }).run());
     }
 
-    /// Counts every known machine as a holder until it reports, because a backup lacks the slots that were granted later.
-    ///
-    /// # Errors
-    /// Fails if the slots cannot be stored.
+    /// After a restore, counts every known machine as a holder until it reports, because a backup lacks the slots that were
+    /// granted later. `is_restored` refers to the data directory.
     #[doc(hidden)] // internal
-    pub async fn presume_slots(&self, store: &Store) -> Result<(), StoreError> {
-        let slots = self.0.roster.lock().presumed_slots();
-        let Ok(row) = RESTORED.parse() else { return Ok(()) };
-        store.coordinate(row, |stored, _| stored.turns.slots = slots).await.map(drop)
+    pub async fn presume_slots(&self, store: &Store, is_restored: bool) -> Result<(), StoreError> {
+        if (is_restored || store.is_from_dump().await?)
+            && let Ok(row) = RESTORED.parse()
+        {
+            let slots = self.0.roster.lock().presumed_slots();
+            store.coordinate(row, |stored, _| stored.turns.slots = slots).await?;
+        }
+        store.mark_database().await
     }
 
     /// Adopts the policies that machines remember and `store` lacks, as the next step would.

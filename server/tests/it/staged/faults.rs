@@ -3,7 +3,7 @@
 use std::fs;
 
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::rollout::StagesState;
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
@@ -11,7 +11,7 @@ use grapevine_testbed::process::short_timers;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
-use crate::staged::Web;
+use crate::staged::{Web, linger};
 
 #[tokio::test]
 async fn silence_during_a_trial_aborts_and_the_machine_reverts_at_its_next_start() {
@@ -209,4 +209,49 @@ async fn canary_that_restarts_without_a_server_reverts_at_its_deadline() {
     web.machines[0].restart();
     web.machines[0].process().wait_for_log("no server confirmed its trial in time");
     web.wait_for_pages(&["good"; 2]).await;
+}
+
+/// `back_up` saves the server's state, and `restore` restarts the server from it.
+pub(crate) async fn machine_counts_as_a_holder_after_a_restore(
+    fleet: &mut Fleet,
+    back_up: impl Fn(&Workspace),
+    restore: impl Fn(&mut Fleet, &Workspace),
+) {
+    let mut web = Web::start(fleet, 2, "1m", "--soak 0").await;
+    // A restart alone reserves nothing.
+    linger().await;
+    web.machines[1].stop();
+    fleet.server.stop();
+    fleet.server.restart();
+    fleet.wait_for_machine("web-1", MachineState::Online).await;
+    web.workspace.run("status site --wait 1m");
+    linger().await;
+    web.push("new", " --wait 1m --min 1", 0);
+
+    back_up(&web.workspace);
+    restore(fleet, &web.workspace);
+    web.workspace.write("site/page", "newer");
+    let is_staged = async || web.workspace.command("push site").output().unwrap().status.success();
+    eventually("the server accepts a push", is_staged).await;
+    let is_blocked = |stages: &StagesOut| stages.blocked.as_ref().is_some_and(|wait| wait.machines == ["web-2"]);
+    fleet.wait_for(&web.route("stages"), is_blocked).await;
+    assert_eq!(web.pages(), ["new", "good"]);
+
+    web.machines[1].restart();
+    web.wait_for_pages(&["newer"; 2]).await;
+}
+
+#[tokio::test]
+async fn restored_server_waits_for_a_machine_that_may_have_a_slot() {
+    let mut fleet = Fleet::cluster(0, &[]);
+    fleet.server.variables.push(short_timers());
+    let data = fleet.server.dir().display().to_string();
+    let back_up = |workspace: &Workspace| drop(workspace.run(&format!("backup b --data-dir {data}")));
+    let restore = |fleet: &mut Fleet, workspace: &Workspace| {
+        fleet.server.kill();
+        fs::remove_dir_all(&data).unwrap();
+        workspace.run(&format!("restore b --data-dir {data}"));
+        fleet.server.restart();
+    };
+    machine_counts_as_a_holder_after_a_restore(&mut fleet, back_up, restore).await;
 }

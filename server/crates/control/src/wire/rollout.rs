@@ -165,6 +165,9 @@ pub struct StagesOut {
     /// Why the next machine gets no trial, or no turn to revert, if that may last until an operator acts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Wait>,
+    /// Whether a machine counts against the limit until it is back in service. Servers up to Grapevine 0.5.0 omit it.
+    #[serde(default)]
+    pub keeps_slots: bool,
     /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
     #[serde(default)]
     pub held: Vec<String>,

@@ -70,7 +70,7 @@ impl Wait {
             WaitReason::Configuration => "the fleet configuration has failed or been replaced".to_owned(),
             WaitReason::Unhealthy => format!("unhealthy machines go first: {machines}; to skip one, run {hold}"),
             WaitReason::Unconfirmed => {
-                format!("no recent health check has passed on {machines}; if that lasts, run {hold}")
+                format!("no recent health check has passed on {machines}; if that lasts, run {hold} or pass --now")
             }
             WaitReason::Offline => format!(
                 "blocked by {machines} (offline, and possibly out of service); start the peer, run {hold} or {forget}, \

@@ -166,8 +166,10 @@ impl Witness<'_> {
     }
 
     fn goes_first(&self, change: Change) -> bool {
-        let can_try =
-            self.course != Course::Deferred && self.seen.definitions != Definitions::Doomed && !self.service.is_retry;
+        let can_try = self.course != Course::Deferred
+            && self.name.after.is_empty()
+            && self.seen.definitions != Definitions::Doomed
+            && !self.service.is_retry;
         self.condition == Condition::Failing && can_try && self.has_yet_to_try(change)
     }
 }

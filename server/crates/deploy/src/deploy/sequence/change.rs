@@ -13,7 +13,7 @@ use shared::ids::Version;
 use shared::wire::deployment::{DeploymentState, Release};
 
 use crate::deploy::sequence::health::Check;
-use crate::deploy::sequence::host::{Fault, Host, Prepared, Task};
+use crate::deploy::sequence::host::{Fault, Host, Link, Prepared, Task};
 use crate::deploy::sequence::planner::{Duty, Found, Move, Permit};
 use crate::deploy::sequence::version::Retry;
 use crate::deploy::sequence::{Id, Member, Sequence};
@@ -412,7 +412,8 @@ impl<H: Host> Member<H> {
         if let Some(unlinked) = self.current().filter(|it| Some(*it) != left.as_ref()) {
             self.attempt(Task::Unseed(unlinked.clone())).await;
             // The service has run it, and its symlink has gone since.
-            left = left.or((!self.state.must_reload).then(|| unlinked.clone()));
+            let has_failed = self.state.rejected.is_some() && self.link == Link::Missing;
+            left = left.or((has_failed || !self.state.must_reload).then(|| unlinked.clone()));
         }
 
         let left = left.or(self.state.releases.previous.take());

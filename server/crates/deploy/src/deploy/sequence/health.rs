@@ -366,11 +366,14 @@ impl<H: Host> Sequence<H> {
         self.note_evidence(id, runner, &results);
         let target = &self[runner].target;
         let is_undrained = self.state.phase >= Phase::Undrained;
+        // Another table's failure keeps the machine drained.
+        let is_kept_out = !is_undrained
+            && self.deciding_checks().iter().any(|(it, _)| *it != id && self[*it].found == Found::Failure);
         // Without a command, only a reload can show that the service works.
         let is_unknown = !target.has_health() && self.family(runner).any(|it| self[it].reload_failure.is_some());
         let (found, fault) = match results {
             (Err(fault), _) => (Found::Failure, Some(fault)),
-            (Ok(()), Some(Err(fault))) if is_undrained => {
+            (Ok(()), Some(Err(fault))) if is_undrained || is_kept_out => {
                 (Found::Healthy, Some(Fault { headline: format!("ready: {}", fault.headline), ..fault }))
             }
             (Ok(()), _) if is_unknown => (Found::Failure, None),

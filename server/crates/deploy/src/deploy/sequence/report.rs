@@ -131,7 +131,9 @@ impl<H: Host> Sequence<H> {
             && let Some(reason) = &member.reload_failure
         {
             Health::ReloadFailed(reason.clone())
-        } else if member.linked().is_none() || (member.state.must_reload && member.state.releases.pending.is_some()) {
+        } else if (member.linked().is_none() && !self.is_moving(id))
+            || (member.state.must_reload && member.state.releases.pending.is_some())
+        {
             Health::Unknown
         } else {
             self[member.check].health.clone()

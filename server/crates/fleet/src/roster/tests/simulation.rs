@@ -322,3 +322,34 @@ fn random_operations_and_faults_break_no_promise() {
     assert!(count < 30 || promotions.min(aborts) > count, "both endings need coverage");
     assert!(count < 30 || ticks_at_limit > 10 * count as u64, "the limit needs coverage");
 }
+
+fn replay(seed: u64) {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _clock = runtime.enter();
+    run(seed, &runtime);
+}
+
+#[test]
+fn wait_names_the_failed_holder_before_the_unhealthy_machines() {
+    replay(150);
+}
+
+#[test]
+fn name_that_is_added_during_a_first_start_does_not_strand_its_slot() {
+    replay(151);
+}
+
+#[test]
+fn moving_name_does_not_stay_unhealthy_while_it_waits() {
+    replay(311);
+}
+
+#[test]
+fn table_that_another_keeps_drained_gets_a_result() {
+    replay(374);
+}
+
+#[test]
+fn release_survives_a_crash_just_after_it_was_unlinked() {
+    replay(492);
+}
