@@ -72,7 +72,7 @@ fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per targ
 soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 5,000 gossip and 10,000 rollout seeds, and 200)
 	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..6000) cargo test --release -p shared --test it -- --nocapture convergence_ fetch_
 	@GRAPEVINE_SEEDS=1..4 cargo test --release -p shared --test it -- meets_bounds meet_bounds percent_failure
-	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..11000) cargo test --release -p grapevine-fleet --lib roster::tests::simulation -- --nocapture
+	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..11000) cargo test --release -p grapevine-fleet --lib rollout_driver::tests::simulation -- --nocapture
 	@scripts/test-setup.sh
 	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it multi_host::model
 	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it live_tree_is_complete

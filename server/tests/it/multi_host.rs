@@ -116,14 +116,18 @@ impl Storage {
         let leftovers = ["objects WHERE run IS NULL AND content IS NULL", "forgotten", "claims", "outbox"];
         let leftovers = leftovers.map(|rows| format!(" AND NOT EXISTS (SELECT FROM {rows})")).concat();
         let is_settled = format!("SELECT (SELECT count(*) FROM hosts) = {running_hosts}{leftovers}");
+        // Part of the wait, because a repair can upload its next copy just after the bucket has looked tidy.
+        let has_one_object_each = || {
+            let blobs = self.count("(SELECT DISTINCT content FROM versions WHERE content IS NOT NULL) blobs");
+            (self.bucket.blobs().len(), self.count("objects WHERE content IS NOT NULL")) == (blobs, blobs)
+        };
         eventually("nothing is orphaned", async || {
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
             self.database.query(&is_settled) == ["t"]
                 && (self.bucket.blobs(), self.bucket.open_uploads()) == (self.database.query(referenced), 0)
+                && has_one_object_each()
         })
         .await;
-        let blobs = self.count("(SELECT DISTINCT content FROM versions WHERE content IS NOT NULL) blobs");
-        assert_eq!((self.bucket.blobs().len(), self.count("objects WHERE content IS NOT NULL")), (blobs, blobs));
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
-use grapevine_control::wire::ability::Abilities;
+use grapevine_control::wire::ability::{Abilities, Ability};
 use grapevine_control::wire::deploy_report::{Activity, Content, Definition, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::{Details, Disk, LiveRelease};
 use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
@@ -167,7 +167,12 @@ fn corpus_has_every_message_to_a_server() {
         ToServer::Join { canary_for: info().deployments },
         failed_trial("late".to_owned()),
         ToServer::Deployment(unhealthy("down".to_owned())),
-        ToServer::Abilities(Abilities::own(true)),
+        ToServer::Abilities(Abilities::from_iter([
+            Ability::ReadsConfidential,
+            Ability::TakesTurns,
+            Ability::Exports,
+            Ability::UnpacksLargeDirectories,
+        ])),
         ToServer::Slots(SlotReport { serial: 9, services: vec![service()], unread: info().deployments }),
     ];
     check_all::<_, Report>("report", messages);
@@ -247,4 +252,25 @@ fn pages_fit_in_frames_and_lose_nothing() {
         }
         assert_eq!(count, 2000);
     }
+}
+
+#[test]
+fn slots_of_the_most_services_with_the_longest_names_fit_in_a_frame() {
+    let now_ms = 1 << 42;
+    let version = Version(1 << 20);
+    let change = Change { version, cause: Cause::Undo(now_ms), settings: Some(u64::MAX) };
+    let made = Some(Made { change, proof: Proof::None });
+    let name = NameReport {
+        live: Some(version),
+        wants: Some(change),
+        made,
+        rejected: Some(version),
+        ..service().names.remove(0)
+    };
+    let declared = vec!["s".repeat(shared::wire::status::MAX_NAME_BYTES)];
+    let service = ServiceReport { declared, names: vec![name], slot: Some(now_ms), request: Some(now_ms), ..service() };
+
+    let message =
+        ToServer::Slots(SlotReport { serial: now_ms, services: vec![service; MAX_DEPLOYMENTS], unread: Vec::new() });
+    assert!(message.encode().unwrap().len() <= MAX_FRAME_BYTES);
 }

@@ -34,10 +34,12 @@ use crate::roster::services::Declared;
 use crate::standing::Part;
 use crate::versions::key_of;
 
-pub(crate) mod backend;
+mod backend;
+#[cfg(test)]
+mod tests;
 
 /// The row for the slots that machines may hold after a restore. No file has this ID.
-pub(crate) const RESTORED: &str = "candidate:";
+const RESTORED: &str = "candidate:";
 /// Longest pause between steps, which notices deadlines and the changes of other hosts.
 const TICK: Duration = Duration::from_millis(500);
 /// Beyond this, a host that was suspended or waited for its database counts as having been down.
@@ -57,7 +59,7 @@ pub struct Audience {
     pub held: Vec<String>,
 }
 
-pub(crate) struct Driver<B> {
+struct Driver<B> {
     backend: B,
     /// Since when this host has been able to step rollouts, and when it last showed that.
     awake_since: Instant,
@@ -172,7 +174,7 @@ impl Driver<Server> {
 }
 
 impl<B: Backend> Driver<B> {
-    pub(crate) fn new(backend: B) -> Self {
+    fn new(backend: B) -> Self {
         let now = Instant::now();
         Self {
             backend,
@@ -205,7 +207,7 @@ impl<B: Backend> Driver<B> {
     }
 
     /// Returns whether there is nothing to do until a machine reports or a rollout begins.
-    pub(crate) async fn step_all(&mut self) -> Result<bool, StoreError> {
+    async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
         let mut unended = self.backend.roster(|roster| roster.unended_trials());
         let agenda = self.backend.agenda().await?;

@@ -88,7 +88,7 @@ async fn dropped_folder_is_deployed_listed_and_rolled_back() {
     drop_paths(&browser, &[&site]).await;
     browser.wait_for_text("publish", "Goes live on 1 machine (web-01), all at once").await;
     browser.click_button("Publish now").await;
-    browser.wait_for_text("file-way", "1 of 1 machine").await;
+    browser.wait_for_text("peer-row", "runs alice/site v1").await;
     for (path, content) in [("index.html", "one"), (".env", ""), (&long, "long"), ("many/119", "119")] {
         wait_for_content(&live.join(path), content).await;
     }

@@ -231,7 +231,10 @@ pub(crate) async fn machine_counts_as_a_holder_after_a_restore(
     back_up(&web.workspace);
     restore(fleet, &web.workspace);
     web.workspace.write("site/page", "newer");
-    let is_staged = async || web.workspace.command("push site").output().unwrap().status.success();
+    let is_staged = async || {
+        fleet.post("/recover").await;
+        web.workspace.command("push site").output().unwrap().status.success()
+    };
     eventually("the server accepts a push", is_staged).await;
     let is_blocked = |stages: &StagesOut| stages.blocked.as_ref().is_some_and(|wait| wait.machines == ["web-2"]);
     fleet.wait_for(&web.route("stages"), is_blocked).await;

@@ -1,7 +1,5 @@
 //! Drives the roster with reports, without sockets.
 
-mod simulation;
-
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -433,4 +431,19 @@ fn machine_that_is_too_old_for_a_large_directory_is_named() {
         ["old: too old for a directory of more than 64 GiB; upgrade it to Grapevine 0.5.0"]
     );
     assert_eq!([notes(64, MEDIA_TYPE).len(), notes(65, "application/octet-stream").len()], [0, 0]);
+}
+
+/// For the simulation.
+impl Roster {
+    pub(crate) fn index(&self) -> &VersionIndex {
+        &self.index
+    }
+
+    pub(crate) fn take_index(&mut self) -> VersionIndex {
+        std::mem::take(&mut self.index)
+    }
+
+    pub(crate) fn has_changed_files(&self) -> bool {
+        self.files_changed
+    }
 }

@@ -75,8 +75,8 @@ impl Host {
             loaded.live.clone_from(&machine.live);
             (*id, loaded)
         };
-        let machines = self.roster.machines.iter().map(reload).collect();
-        let loaded = Loaded { index: std::mem::take(&mut self.roster.index), machines, ..Loaded::default() };
+        let machines = self.roster.machines().iter().map(reload).collect();
+        let loaded = Loaded { index: self.roster.take_index(), machines, ..Loaded::default() };
         self.roster = Roster::new(Hub::new(1, true), SERVER, loaded);
         self.driver = Driver::new(Rc::clone(&self.lender));
         self.has_stopped = false;
@@ -85,7 +85,7 @@ impl Host {
 
     /// `version` is the latest one, as the overlay has it.
     pub(crate) fn learn(&mut self, version: &Arc<FileUpdate>, readers: Option<&Labels>) {
-        if self.roster.index.latest(&version.file) != Some(version) {
+        if self.roster.index().latest(&version.file) != Some(version) {
             self.roster.set_readers(version, readers.cloned());
             self.roster.register(version, true);
             self.has_news = true;
@@ -116,7 +116,7 @@ impl Host {
             connection.received = Some(status);
         }
         if peer.hold.at_ms > 0 {
-            self.has_news |= self.roster.machines.get(&peer.id).is_some_and(|known| known.hold.mark != peer.hold);
+            self.has_news |= self.roster.machines().get(&peer.id).is_some_and(|known| known.hold.mark != peer.hold);
             self.roster.set_hold(peer.id, Hold { mark: peer.hold, ..Hold::default() });
         }
     }
@@ -147,7 +147,7 @@ impl Host {
         lend(&self.lender);
         let stepped = pin!(self.driver.step_all()).poll(&mut Context::from_waker(Waker::noop()));
         lend(&self.lender);
-        self.has_news |= self.roster.files_changed;
+        self.has_news |= self.roster.has_changed_files();
         assert!(matches!(stepped, Poll::Ready(Ok(_))));
     }
 }

@@ -318,7 +318,7 @@ impl World {
     pub(crate) fn is_blocked(&self, peer: &Peer, index: usize) -> bool {
         let machine = peer.machine();
         let Some(report) = machine.report(index) else { return false };
-        let wait = self.hosts[0].roster.machines.get(&peer.id).and_then(|known| known.wait(NAMES[index].key()));
+        let wait = self.hosts[0].roster.machines().get(&peer.id).and_then(|known| known.wait(NAMES[index].key()));
         report.awaited.is_some()
             || (report.claim.need == Need::Wanted && wait.is_some_and(|it| it.reason >= WaitReason::Failed))
     }

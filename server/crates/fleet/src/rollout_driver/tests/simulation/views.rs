@@ -38,7 +38,7 @@ impl Views {
     pub(crate) fn check(&mut self, world: &mut World) {
         let host = &world.hosts[0];
         if host.has_stopped
-            || world.database.names.iter().any(|name| host.roster.index.latest(&name.file) != name.versions.last())
+            || world.database.names.iter().any(|name| host.roster.index().latest(&name.file) != name.versions.last())
         {
             return self.deliveries.clear();
         }
@@ -99,7 +99,7 @@ impl Views {
         for (position, machine) in roster.list().into_iter().enumerate() {
             // A machine that runs a healthy candidate is not done with the latest version, but is not behind it either.
             let is_canary = |delivery: &DeliveryOut| {
-                let healthy = roster.machines[&machine.id].records.values().filter(|it| it.health == Health::Passed);
+                let healthy = roster.machines()[&machine.id].records.values().filter(|it| it.health == Health::Passed);
                 let mut candidates = healthy.filter_map(|it| it.candidate());
                 machine.state == MachineState::Online
                     && candidates.any(|it| it.file.as_str() == delivery.id && it.version.0 > delivery.version)
@@ -163,7 +163,7 @@ impl Views {
             let machine = peer.machine();
             let is_reader = peer.is_reader || index != CODE;
             let is_starting = machine.report(index).is_some_and(|it| !it.missing.is_empty());
-            let is_running = machine.version(index) == Some(latest) && machine.health() == Some(true);
+            let is_running = machine.version(index) == Some(latest) && machine.is_serving();
             is_reader && machine.linked(index) == name.latest().content && (is_starting || is_running)
         };
         let working = world.peers.iter().filter(|peer| !is_waiting(peer)).filter(works).count();

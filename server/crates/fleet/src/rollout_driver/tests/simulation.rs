@@ -158,7 +158,7 @@ impl Checker<'_> {
             }
             let numbers: Vec<_> = unsettled
                 .iter()
-                .map(|peer| (peer.id, world.hosts[0].roster.machines.get(&peer.id).map(|it| it.waits.values())))
+                .map(|peer| (peer.id, world.hosts[0].roster.machines().get(&peer.id).map(|it| it.waits.values())))
                 .collect();
             assert!(world.now_ms < end_ms, "the fleet does not settle: {numbers:?} {rollouts:?}");
         }

@@ -1,0 +1,3 @@
+//! Tests the driver together with the roster and the machines.
+
+mod simulation;
