@@ -38,6 +38,7 @@ reload)
     for page in $(cat ./*/page); do [ ! -e "../crash-$page" ] || touch doomed; done
     [ -e ../expired ] || touch running ;;
 health)
+    echo >>checks
     while [ -e ../slow ] && [ -e drained ]; do touch ../waiting; sleep 0.05; done
     [ -e running ] && [ ! -e stale ] ;;
 ready) is_up "$@" && if [ -e doomed ]; then sleep 0.2; rm -f running; fi ;;
@@ -140,12 +141,15 @@ impl Shop {
         reloads.remove(0)
     }
 
-    /// Asserts the least number of machines that HAProxy has ever had.
+    /// Returns the number of machines that HAProxy has had after each change.
+    fn serving(&self) -> Vec<u32> {
+        let count = |line: &str| line.split_once(" active and ")?.0.rsplit(' ').next()?.parse().ok();
+        self.workspace.read("haproxy.log").lines().filter_map(count).collect()
+    }
+
     #[track_caller]
     fn assert_fewest_serving(&self, expected: u32) {
-        let log = self.workspace.read("haproxy.log");
-        let count = |line: &str| line.split_once(" active and ")?.0.rsplit(' ').next()?.parse::<u32>().ok();
-        assert_eq!(log.lines().filter_map(count).min(), Some(expected), "{log}");
+        assert_eq!(self.serving().into_iter().min(), Some(expected), "{}", self.workspace.read("haproxy.log"));
     }
 
     async fn wait_for_status(&self, text: &str) {
@@ -172,6 +176,10 @@ async fn retries_of_a_push_take_down_only_the_first_machine_while_restarts_fail(
     shop.workspace.write("expired", "");
     for _ in 0..3 {
         shop.push("site", "two", 1);
+        // Without a hold, this frees no slot.
+        for name in MACHINES {
+            shop.workspace.run(&format!("machines unhold {name}"));
+        }
     }
     shop.assert_one_machine_restarted();
 
@@ -315,15 +323,74 @@ async fn dead_holder_blocks_a_rollback_and_a_push_until_it_is_forgotten() {
 }
 
 #[tokio::test]
+async fn rollback_that_a_push_overtakes_remains_the_last_good_version() {
+    let fleet = Fleet::cluster(0, &[]);
+    let shop = Shop::open(&fleet, &["one", "two"]).await;
+    shop.stall_rollback("'2m'").await;
+    shop.workspace.write("site/page", "three");
+    shop.workspace.run("push site");
+    eventually("the trial has begun", async || !shop.workspace.read("reloads").is_empty()).await;
+    shop.remove("slow");
+    shop.workspace.run("status site --wait 1m");
+
+    shop.workspace.run("rollback site --wait 1m");
+    assert_eq!(shop.workspace.read("web-1/site/page"), "one\n");
+    shop.assert_fewest_serving(2);
+}
+
+/// A peer dies in its turn, the operator runs `commands` for it, and its service returns to the balancer. When the peer
+/// starts again, another machine is drained.
+async fn return_after(commands: &[&str]) {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+    let first = shop.stall_rollback("'2m'").await;
+    let name = MACHINES[first];
+    shop.peers[first].kill();
+    shop.remove(&format!("{name}/drained"));
+    eventually("it serves", async || shop.serving().last() == Some(&3)).await;
+    shop.wait_for_status(&format!("blocked by {name} (offline")).await;
+
+    for command in commands {
+        shop.workspace.run(&format!("machines {command} {name}"));
+        eventually("the next machine has its turn", async || !shop.workspace.read("reloads").is_empty()).await;
+    }
+    shop.peers[first].restart();
+    shop.peers[first].process().wait_for_log("has lost its turn");
+
+    shop.remove("slow");
+    shop.workspace.run("status site --wait 1m");
+    shop.assert_fewest_serving(2);
+    assert_eq!(shop.take_reloads().contains(&name.to_owned()), commands != ["hold"]);
+}
+
+#[tokio::test]
+async fn held_machine_does_not_continue_its_turn_when_it_returns() {
+    return_after(&["hold"]).await;
+}
+
+#[tokio::test]
+async fn machine_that_has_missed_a_whole_hold_asks_for_another_turn() {
+    return_after(&["hold", "unhold"]).await;
+}
+
+#[tokio::test]
+async fn forgotten_machine_asks_for_another_turn_when_it_returns() {
+    return_after(&["forget"]).await;
+}
+
+#[tokio::test]
 async fn peer_that_is_paused_beyond_the_timeout_of_its_health_check_checks_again() {
     let fleet = Fleet::cluster(0, &[]);
     let shop = Shop::open(&fleet, &["one", "two"]).await;
-    let peer = shop.peers[shop.stall_rollback("'6s'").await].process();
+    let first = shop.stall_rollback("'6s'").await;
+    let peer = shop.peers[first].process();
+    let checks = || shop.workspace.read(&format!("{}/checks", MACHINES[first])).len();
 
     peer.signal(Signal::STOP);
     tokio::time::sleep(Duration::from_secs(7)).await;
+    let before = checks();
     peer.signal(Signal::CONT);
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    eventually("the next check has begun", async || checks() > before).await;
     shop.remove("slow");
 
     shop.workspace.run("status site --wait 1m");
@@ -349,11 +416,14 @@ async fn new_mode_of_many_names_needs_one_restart() {
 /// The hosts share a database. The one that took the rollback dies during the first turn.
 pub(crate) async fn limit_holds_while_a_host_is_killed(first: &mut Fleet, second: &Fleet) {
     let shop = Shop::open(first, &["one", "two"]).await;
-    shop.stall_rollback("'2m'").await;
+    let holder = MACHINES[shop.stall_rollback("'2m'").await];
 
     first.server.kill();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    let survivor = Workspace::new(second);
+    let status = || Outcome::from(survivor.command("status site").output().unwrap()).stdout;
+    let refusal = format!("a change is in progress on {holder}");
+    eventually("the other host refuses both requests", async || status().matches(&refusal).count() == 2).await;
     shop.remove("slow");
-    Workspace::new(second).run("status site --wait 1m");
+    survivor.run("status site --wait 1m");
     shop.assert_fewest_serving(2);
 }

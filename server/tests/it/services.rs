@@ -383,6 +383,10 @@ async fn declared_service_is_named_everywhere_and_stays_staged_after_a_restart_o
     site.workspace.run("push fleet --wait 1m");
     site.push("code", "zero", " --wait 1m", 0);
     assert!(site.push("code", "one", " --wait 1m", 0).contains("because it lacks alice/env"));
+    // No machine can have a trial yet, so even the name's own policy stages nothing.
+    site.workspace.run("policy code --soak 1s");
+    site.push("code", "fixed", " --wait 1m", 0);
+    site.workspace.run("policy code --clear");
     site.push("env", "red", " --wait 1m", 0);
     assert!(site.workspace.run("ls").contains("1 of 1 machine done; service shop"));
     assert!(site.workspace.run("machines").contains("alice/code   shop"));

@@ -113,18 +113,24 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiE
     let fleet = state.swarm.fleet();
     // A version that has just gone live must not be pruned.
     fleet.record_deployments().await;
-    let can_stage = match latest {
+    let staging = match latest {
         Ok(latest) => {
             let name = name_key(&latest.owner, &latest.name);
             request.default_policy = fleet.declared(name).policy;
-            fleet.can_stage(name, &latest.id)
+            if fleet.can_stage(name, &latest.id) {
+                Staging::Obey
+            } else if fleet.is_unstarted(name) {
+                Staging::Paced
+            } else {
+                Staging::Impossible
+            }
         }
         // A new name has no policy.
-        Err(StoreError::NotFound) => true,
+        Err(StoreError::NotFound) => Staging::Obey,
         Err(error) => return Err(error.into()),
     };
-    if request.staging == Staging::Obey && !can_stage {
-        request.staging = Staging::Impossible;
+    if request.staging == Staging::Obey {
+        request.staging = staging;
     }
     Ok(request)
 }

@@ -47,6 +47,9 @@ impl Wait<'_> {
         let mut delivery = self.look_up(file, matches, version).await?;
         if version.is_none() {
             let stages = self.retry(|| self.client.stages(&delivery.id)).await?;
+            if let Some(note) = stages.as_ref().and_then(crate::rollout::old_server) {
+                tracing::warn!("{note}");
+            }
             let is_just_promoted =
                 |it: &StagesOut| it.state == StagesState::Promoted && it.base_version == delivery.version;
             delivery.stages =

@@ -162,7 +162,7 @@ impl Hook {
         let child = self.spawn(Some(step), command, details).await?;
         // An interrupted check has no use, whereas killing a reload may leave the service stopped.
         let grace = if step == Step::Reload { self.limit } else { Duration::ZERO };
-        let _marker = pid(&child).filter(|_| !step.is_probe()).map(|pid| Marker::create(marker, pid, grace));
+        let _marker = if step.is_probe() { None } else { pid(&child).map(|pid| Marker::create(marker, pid, grace)) };
         self.supervise(Some(step), child, cancel).await
     }
 

@@ -38,6 +38,12 @@ impl Fleet {
                 _ => Ok(machine.hold_mark()),
             }
         })?;
+        // Every new mark ends the machine's slot, which an `unhold` without a hold must not do.
+        let is_stored = |(machine, stored): &(PeerId, Hold)| *machine == id && stored.mark.is_held;
+        if !hold.mark.is_held && !known.is_held && !store.agenda().await?.holds.iter().any(is_stored) {
+            return Ok(());
+        }
+
         let mark = HoldMark { at_ms: known.at_ms, ..hold.mark };
         let stored = store.set_hold(id, Hold { mark, ..hold }).await?;
         let mut changes = self.changes();

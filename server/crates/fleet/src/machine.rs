@@ -280,6 +280,11 @@ impl Machine {
         self.hold_mark().is_held && !self.is_old()
     }
 
+    /// Returns whether it is held, and no change that it may be finishing is worth waiting for.
+    pub(crate) fn is_set_aside(&self) -> bool {
+        self.is_held() && (self.knows_hold() || !self.is_online())
+    }
+
     pub(crate) fn knows_hold(&self) -> bool {
         let mark = self.hold_mark();
         self.records.values().all(|record| record.hold == mark)

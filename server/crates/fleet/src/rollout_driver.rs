@@ -118,6 +118,12 @@ impl Fleet {
         self.0.roster.lock().deploying(name, file).any(|(_, machine)| takes_part(machine))
     }
 
+    /// Returns whether the name's service has never started, so that no machine could ever try a fix.
+    #[doc(hidden)]
+    pub fn is_unstarted(&self, name: NameKey) -> bool {
+        self.0.roster.lock().is_unstarted(name)
+    }
+
     #[doc(hidden)]
     pub fn declared(&self, name: NameKey) -> Declared {
         self.0.roster.lock().declared(name)
@@ -209,7 +215,7 @@ impl<B: Backend> Driver<B> {
     /// Returns whether there is nothing to do until a machine reports or a rollout begins.
     async fn step_all(&mut self) -> Result<bool, StoreError> {
         // Read before the database, which therefore has every rollout that these reports can be about.
-        let mut unended = self.backend.roster(|roster| roster.unended_trials());
+        let unended = self.backend.roster(|roster| roster.unended_trials());
         let agenda = self.backend.agenda().await?;
         let read_at = Instant::now();
         let newer = self.backend.roster(|roster| roster.exchange_policies(&agenda.records));
@@ -218,7 +224,7 @@ impl<B: Backend> Driver<B> {
         }
         self.announce_settings(&agenda);
 
-        let Agenda { files, policies, now_ms: read_ms, .. } = agenda;
+        let Agenda { files, policies, holds, now_ms: read_ms, .. } = agenda;
         let active: BTreeSet<_> =
             files.iter().filter(|(_, it)| it.rollout.is_some()).map(|(file, _)| file.clone()).collect();
         self.serve_candidates(&files);
@@ -233,6 +239,10 @@ impl<B: Backend> Driver<B> {
         // The policies and the requests come from one reading of the roster. A request that had arrived in between could
         // be for a service whose policy the earlier reading lacks.
         let view = self.backend.roster(|roster| {
+            // A restarted peer continues in its slot once it hears of the policy, so it must hear of a hold first.
+            for (machine, hold) in &holds {
+                roster.set_hold(*machine, hold.clone());
+            }
             let services = roster.services(&policies);
             let view = if is_idle {
                 View { services, ..View::default() }
@@ -242,10 +252,25 @@ impl<B: Backend> Driver<B> {
             roster.announce_policies(&view.services, |name| view.files.contains_key(&name));
             view
         });
+        for id in view.forgotten.iter().filter(|id| !holds.iter().any(|(it, hold)| it == *id && hold.mark.is_held)) {
+            self.backend.revoke(*id).await?;
+        }
         let now_ms = read_ms + u64::try_from(read_at.elapsed().as_millis()).unwrap_or_default();
         let (ledger, (findings, now_ms)) = self.step(ledger, view, now_ms).await?;
         self.backend.roster(|roster| roster.answer(&ledger, findings));
+        self.tell_rollouts(&ledger, &active, unended, now_ms).await?;
+        Ok(is_idle)
+    }
 
+    /// Sends the offers of a committed step, and ends the `unended` trials of rollouts that are over. The files in `active`
+    /// had an active rollout before the step.
+    async fn tell_rollouts(
+        &mut self,
+        ledger: &Ledger,
+        active: &BTreeSet<FileId>,
+        mut unended: BTreeMap<(FileId, RolloutId), Vec<PeerId>>,
+        now_ms: u64,
+    ) -> Result<(), StoreError> {
         for (file, rollout) in ledger.iter().filter_map(|(file, stored)| Some((file, stored.rollout.as_ref()?))) {
             let withheld = key_of(&rollout.candidate.update)
                 .map(|name| self.backend.roster(|it| it.withheld(name)))
@@ -270,19 +295,16 @@ impl<B: Backend> Driver<B> {
         for ((file, rollout), machines) in unended.into_iter().filter(|(_, machines)| !machines.is_empty()) {
             self.end_trials(file, rollout, machines).await?;
         }
-        Ok(is_idle)
+        Ok(())
     }
 
-    /// Passes on the holds and the names that have a rollout, and tells the dashboards about changed policies.
-    fn announce_settings(&mut self, Agenda { unsettled, holds, records, .. }: &Agenda) {
+    /// Passes on the names that have a rollout, and tells the dashboards about changed policies.
+    fn announce_settings(&mut self, Agenda { unsettled, records, .. }: &Agenda) {
         let settings = unsettled.iter().filter(|(_, it)| **it).map(|(file, _)| (file.clone(), None));
         let settings = settings.chain(records.values().map(|it| (it.file.clone(), Some(it.at_ms)))).collect();
         let known = std::mem::replace(&mut self.settings, settings);
         self.backend.roster(|roster| {
             known.symmetric_difference(&self.settings).for_each(|(file, _)| roster.announce_progress(file));
-            for (machine, hold) in holds {
-                roster.set_hold(*machine, hold.clone());
-            }
             roster.announce_unsettled(unsettled);
         });
     }

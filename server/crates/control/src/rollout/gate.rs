@@ -331,13 +331,23 @@ impl<'a> Gate<'a> {
         }
     }
 
+    /// Returns the names of the machines whose failures keep others from applying a fleet configuration. Like failed holders,
+    /// they may need that configuration themselves, and so must not wait for those trials to end.
+    fn blockers(&self, observations: &Observations) -> BTreeSet<String> {
+        let is_applying = |id| observations.online.get(id).is_some_and(|it| it.is_applying);
+        let waits = self.findings.turns.values().flatten();
+        let blocked = waits.filter(|(id, wait)| wait.reason >= WaitReason::Failed && is_applying(*id));
+        blocked.flat_map(|(_, wait)| wait.machines.clone()).collect()
+    }
+
     /// Begins as many trials as the stage allows. Returns why the next machine has to wait.
     fn fill_stage(&mut self, name: NameKey, rollout: &mut Rollout, observations: &Observations) -> Option<Arc<Wait>> {
         let view = self.view;
+        let blockers = self.blockers(observations);
         let has_failed = |id: &mut PeerId| {
-            view.machines
-                .get(id)
-                .is_some_and(|seen| view.may_fix(seen, name) || outage(seen, name) == Some(Outage::Failed))
+            view.machines.get(id).is_some_and(|seen| {
+                view.may_fix(seen, name) || blockers.contains(&seen.name) || outage(seen, name) == Some(Outage::Failed)
+            })
         };
         let mut ready = rollout.ready(observations, self.now_ms);
         for id in ready.extract_if(.., has_failed) {
@@ -387,9 +397,6 @@ impl<'a> Gate<'a> {
         let view = self.view;
         let is_read = |seen: &&Seen| !seen.report.unread.contains(&name) && services_of(seen, name).next().is_some();
         let seen = view.machines.get(id).filter(is_read).ok_or_else(|| view.wait(WaitReason::Reconnecting, [id]))?;
-        if seen.definitions == Definitions::Doomed && !view.configurations.contains(&name) {
-            return Err(view.wait(WaitReason::Configuration, [id]));
-        }
         if outage(seen, name).is_some() {
             return Ok(());
         }

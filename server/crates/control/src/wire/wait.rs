@@ -70,14 +70,14 @@ impl Wait {
             WaitReason::Configuration => "the fleet configuration has failed or been replaced".to_owned(),
             WaitReason::Unhealthy => format!("unhealthy machines go first: {machines}; to skip one, run {hold}"),
             WaitReason::Unconfirmed => {
-                format!("no recent health check has passed on {machines}; if that lasts, run {hold} or pass --now")
+                format!("no recent health check has passed on {machines}; if that lasts, run {hold} or push with --now")
             }
             WaitReason::Offline => format!(
                 "blocked by {machines} (offline, and possibly out of service); start the peer, run {hold} or {forget}, \
-                 or pass --now"
+                 or push with --now"
             ),
             WaitReason::Failed | WaitReason::Halted => {
-                format!("blocked by a failed change on {machines}; push a fix, run {hold}, or pass --now")
+                format!("blocked by a failed change on {machines}; push a fix, run {hold}, or push with --now")
             }
             WaitReason::Other => format!("blocked by {machines}"),
         })

@@ -129,9 +129,12 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
             .as_ref()
             .zip(latest)
             .is_some_and(|(live, it)| (&live.file, live.version) == (&it.file, it.version));
+        let is_overtaken =
+            report.runs.as_ref().zip(latest).is_some_and(|(runs, it)| has_candidate && runs.version > it.version);
+        let is_due = latest.is_some() && report.awaited.is_none() && !is_overtaken;
         match self.result() {
             // A machine that is catching up may need the latest version for its new check.
-            None if latest.is_some() && report.awaited.is_none() && (report.fit != Fit::Current || is_failing) => {
+            None if is_due && (report.fit != Fit::Current || is_failing) => {
                 Ok(if self.wanted.version.is_some() { Adoption::Applying } else { Adoption::Downloading })
             }
             None if latest.is_none() && report.fit == Fit::Inherited => {
@@ -148,7 +151,9 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
             Some(Err(reason)) if runs_latest && !has_candidate && !self.wanted.is_stalled => {
                 Err(format!("fails now: {reason}"))
             }
-            Some(Ok(())) if report.fit == Fit::OtherAttributes => Ok(Adoption::Applying),
+            result if report.fit == Fit::OtherAttributes && result.map_or(is_overtaken, |it| it.is_ok()) => {
+                Ok(Adoption::Applying)
+            }
             _ if report.is_check_unproven && report.runs.is_some() && report.health == Health::Unknown => {
                 Ok(Adoption::Applying)
             }

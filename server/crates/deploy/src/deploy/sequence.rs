@@ -50,6 +50,8 @@ pub struct Sequence<H: Host> {
     well_since_ms: Option<u64>,
     /// When the current round began. Whatever was due by then has been considered.
     round_ms: u64,
+    /// Why the latest attempt to save the state has failed, which is logged once.
+    save_failure: Option<String>,
     rng: Rng,
     is_one_run: bool,
     /// How much longer to wait for a turn, if no server has ever been reached.
@@ -84,6 +86,7 @@ impl<H: Host> Sequence<H> {
             is_starting: false,
             well_since_ms: None,
             round_ms: 0,
+            save_failure: None,
             default_delay_ms: rng.below(PATIENCE_MS),
             rng,
             is_one_run,
@@ -152,7 +155,8 @@ impl<H: Host> Sequence<H> {
         };
         let first = &self[Id(0)].seen;
         let has_started = self.members.iter().any(Member::has_run);
-        let unless_ending = if self.is_held() { Mode::Held } else { Mode::Running };
+        let unless_held = if self.is_slot_in_doubt() { Mode::InDoubt } else { Mode::Running };
+        let unless_ending = if self.is_held() { Mode::Held } else { unless_held };
 
         Situation {
             names: self.ids().map(name).collect(),

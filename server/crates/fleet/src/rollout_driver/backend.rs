@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use grapevine_control::rollout::gate::Ledger;
 use grapevine_control::wire::rollout::{Pulse, Rollout};
-use grapevine_control::wire::turn::PolicyRecord;
+use grapevine_control::wire::turn::{Hold, PolicyRecord};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
-use shared::ids::{FileId, Version};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
@@ -23,6 +23,8 @@ pub(crate) trait Backend {
     fn serve(&self, candidates: Vec<Arc<FileUpdate>>);
     async fn agenda(&self) -> Result<Agenda, StoreError>;
     async fn recover_policies(&self, newer: BTreeSet<PolicyRecord>) -> Result<bool, StoreError>;
+    /// Stores the end of a hold, whose mark tells the machine that it has lost its slots.
+    async fn revoke(&self, machine: PeerId) -> Result<(), StoreError>;
     async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError>;
     async fn latest_versions(&self, files: &[FileId]) -> Result<BTreeMap<FileId, Version>, StoreError>;
     async fn rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError>;
@@ -53,6 +55,10 @@ impl Backend for Server {
 
     async fn recover_policies(&self, newer: BTreeSet<PolicyRecord>) -> Result<bool, StoreError> {
         self.store.recover_policies(newer).await
+    }
+
+    async fn revoke(&self, machine: PeerId) -> Result<(), StoreError> {
+        self.store.set_hold(machine, Hold::default()).await.map(drop)
     }
 
     async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {

@@ -102,7 +102,7 @@ impl Roster {
                 name: machine.name.clone(),
                 zone: machine.zone.clone(),
                 contact: machine.contact(),
-                is_held: machine.is_held() && (machine.knows_hold() || !machine.is_online()),
+                is_held: machine.is_set_aside(),
                 keeps_slots: machine.slots.is_some(),
                 definitions: self.definitions(machine, &rejected),
                 report: machine.own_report().unwrap_or_else(|| Arc::new(self.convert_claims(machine, ledger))),
@@ -131,7 +131,7 @@ impl Roster {
             let is_excused = machine.is_held() || is_out || machine.exclusion(readers).is_some();
             let record = machine.records.get(&key);
             // Another host may have newer reports of an offline machine.
-            if (machine.is_held() && !machine.knows_hold()) || (is_out && !machine.is_online()) {
+            if (machine.is_held() && !machine.is_set_aside()) || (is_out && !machine.is_online()) {
                 seen.away.insert(*id, Absence::Halting);
             } else if is_out {
                 seen.away.insert(*id, Absence::OutOfService);
@@ -165,9 +165,10 @@ impl Roster {
         let position = latest.and_then(|latest| self.index.position(file, Revision::of(latest)));
         let is_result = |phase: Phase| matches!(phase, Phase::Done | Phase::Skipped) || phase.is_failure();
         let lacks_result = position.is_some_and(|position| !machine.files.phase(position).is_some_and(is_result));
+        let is_overtaken = record.candidate().map(|it| it.version) > latest.map(|it| it.version);
         if record.awaited.is_some() {
             Course::Deferred
-        } else if lacks_result && !record.has(service::Presence::Leaving) {
+        } else if lacks_result && !is_overtaken && !record.has(service::Presence::Leaving) {
             Course::Behind
         } else {
             Course::Tried

@@ -107,6 +107,14 @@ impl Roster {
         }
     }
 
+    /// Returns whether machines deploy the name, but its service has never started on any.
+    pub(crate) fn is_unstarted(&self, name: NameKey) -> bool {
+        let deploying = self.machines.values().filter(|machine| machine.info.deployments.contains(&name));
+        let is_unstarted =
+            |record: &DeploymentReport| record.has(Presence::Incomplete) && !record.has(Presence::Serving);
+        deploying.map(|machine| machine.records.get(&name).is_some_and(is_unstarted)).min() == Some(true)
+    }
+
     /// Describes what the counts of a name's latest delivery hide.
     pub(super) fn notes(&self, latest: &FileRecord) -> Vec<String> {
         let name = name_key(&latest.owner, &latest.name);

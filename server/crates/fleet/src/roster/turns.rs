@@ -97,6 +97,7 @@ impl Machine {
                 || (is_waiting && (*answered < claim || at.elapsed() >= scaled(REMINDER)))
         };
         if !self.is_old()
+            && self.trials().is_some_and(|trials| trials.told_hold >= self.hold.mark)
             && self.trials().is_some_and(|trials| trials.told.get(&order.name).is_none_or(is_due))
             && let Some(open) = self.connection.as_mut().filter(|open| open.request(ToMachine::Turn(order)))
             && let Some(trials) = &mut open.trials
@@ -119,7 +120,7 @@ impl Roster {
         let paced = services.paced();
         for machine in self.machines.values_mut().filter(|machine| machine.trials().is_some()) {
             let asked: Vec<_> =
-                machine.records.values().filter(|it| it.claim.need == Need::Wanted && own(it.name)).collect();
+                machine.records.values().filter(|it| it.claim.need >= Need::Taken && own(it.name)).collect();
             let is_due = |record: &&DeploymentReport| {
                 let is_asked = || asked.iter().any(|it| it.name == record.name || it.is_grouped_with(record));
                 paced.contains(&record.name) || machine.is_told_of_policy(record.name) || is_asked()

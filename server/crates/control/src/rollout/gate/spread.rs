@@ -147,8 +147,10 @@ impl Witness<'_> {
         self.has_made(change) && self.name.made.is_some_and(|made| made.proof == Proof::Failed)
     }
 
+    /// A machine that asks to finish an interrupted change cannot pass before it gets that turn.
     fn is_in_doubt(&self, change: Change) -> bool {
         self.has_made(change)
+            && self.name.wants != Some(change)
             && self.condition != Condition::Passing
             && !self.is_busy()
             && self.seen.contact != Contact::Stopped
@@ -167,7 +169,7 @@ impl Witness<'_> {
 
     fn goes_first(&self, change: Change) -> bool {
         let can_try = self.course != Course::Deferred
-            && self.name.after.is_empty()
+            && self.service.names.iter().all(|it| it.name != self.name.name || it.after.is_empty())
             && self.seen.definitions != Definitions::Doomed
             && !self.service.is_retry;
         self.condition == Condition::Failing && can_try && self.has_yet_to_try(change)

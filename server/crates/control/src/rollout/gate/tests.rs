@@ -418,3 +418,17 @@ fn slots_survive_a_host_that_stores_only_turns() {
     fleet.seen(1).contact = Contact::Offline;
     assert_eq!(fleet.step(), [1]);
 }
+
+/// The configuration may have failed only because it adds a name whose latest version is bad.
+#[test]
+fn failed_configuration_halts_turns_but_not_the_trial_of_a_fix() {
+    let mut fleet = Fleet::new(1, 0);
+    fleet.seen(1).definitions = Definitions::Doomed;
+    fleet.ask(&[1], CODE, ROLLBACK);
+    assert_eq!(fleet.step(), NOBODY);
+    assert_eq!(fleet.reason(1), WaitReason::Configuration);
+
+    fleet.push(&[Stage::ALL]);
+    fleet.step();
+    assert_eq!(fleet.trying(), [1]);
+}

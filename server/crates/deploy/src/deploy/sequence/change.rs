@@ -332,7 +332,12 @@ impl<H: Host> Sequence<H> {
             return Err(Fault { message: format!("reload: {headline}"), headline, is_refused: false });
         }
 
-        let runner = if self[first].target.inherits_reload() { self.runner(first, Step::Reload) } else { first };
+        // A command that is given the former path would lead the service back to it.
+        let runner = if self[first].target.inherits_reload() || self.is_superseded(first) {
+            self.runner(first, Step::Reload)
+        } else {
+            first
+        };
         for _ in 0..2 {
             if !is_fatal && let Some(release) = self[runner].linked() {
                 self[runner].host.run(Step::Reload, release, pending()).await?;

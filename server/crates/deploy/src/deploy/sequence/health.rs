@@ -149,6 +149,7 @@ impl<H: Host> Sequence<H> {
         let lead = used.clone().filter(is_same).find(|it| Some(self[*it].key) == first);
         lead.or_else(|| used.clone().find(|it| *it == id))
             .or_else(|| used.clone().find(|it| self[*it].has_run()))
+            .or_else(|| used.clone().find(|it| self[*it].is_active()))
             .unwrap_or(id)
     }
 
@@ -195,8 +196,7 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// After a boot, the service may be starting too.
-    pub(super) fn recall_checks(&mut self, is_boot: bool) {
+    pub(super) fn recall_checks(&mut self) {
         for check in &mut self.checks {
             let states = check
                 .members
@@ -208,9 +208,6 @@ impl<H: Host> Sequence<H> {
             check.record.proven = states.clone().find_map(|state| state.proven_check.clone());
         }
         self.choose_checks();
-        if is_boot {
-            self.begin_start();
-        }
     }
 
     /// Gives the deciding checks their `timeout` to pass.

@@ -90,6 +90,8 @@ pub(super) enum Duty {
 pub(super) enum Mode {
     #[default]
     Running,
+    /// Its slot may have gone to another machine, and so covers no new release.
+    InDoubt,
     Held,
     /// The peer is stopping, or the service has another definition.
     Ending,
@@ -231,8 +233,14 @@ impl Situation {
         let attempt = |permit: Permit, scope: &dyn Fn(&Name) -> bool| {
             Some((permit, self.revision(scope))).filter(|(_, moves)| !moves.is_empty())
         };
+        let is_own = |name: &Name| is_unfinished && (self.has_failed() || self.is_in_hand(name));
         match self.mode {
             Mode::Running => {}
+            Mode::InDoubt if exemption.is_some() => {}
+            Mode::InDoubt => {
+                let duties = self.moves(&|it| is_own(it) && it.duty != Some(Duty::Stop), &|_, _| false);
+                return (!duties.is_empty()).then_some((Permit::Unfinished, duties));
+            }
             Mode::Ending if is_unfinished => return attempt(Permit::Unfinished, &|it| it.duty == Some(Duty::Revert)),
             Mode::Ending | Mode::Held => return None,
         }
@@ -242,7 +250,6 @@ impl Situation {
             return Some((Permit::Incomplete, vec![Move { id, duty: None }]));
         }
 
-        let is_own = |name: &Name| is_unfinished && (self.has_failed() || self.is_in_hand(name));
         let is_free = |name: &Name| is_own(name) || (exemption.is_some() && self.may_change(name));
         let is_trial = |name: &Name| name.comes_from(Origin::Trial) && self.may_change(name);
         if self.names.iter().any(is_trial) {
@@ -335,7 +342,7 @@ impl Situation {
     /// Prepares the next change, and asks for its slot.
     fn look_ahead(&self) -> Next {
         match self.mode {
-            Mode::Running => {}
+            Mode::Running | Mode::InDoubt => {}
             Mode::Held => return Next::Wait(Wait::Held),
             Mode::Ending => return if self.is_starting { Next::Wait(Wait::Health) } else { Next::End },
         }

@@ -52,11 +52,19 @@ impl<H: Host> Sequence<H> {
         let is_alone = ended.len() == self.members.len();
         for id in &ended {
             let member = &mut self[*id];
+            // A return to this path must reload the service, even if the release here has never been accepted.
+            if member.target.removal == Some(Removal::Moved)
+                && let Some(left) = member.state.releases.pending.take()
+            {
+                member.state.releases.previous = Some(left);
+            }
             // The next name at its path inherits the service's state.
             if !is_alone || member.target.removal != Some(Removal::Replaced) {
                 member.life = Life::Ended;
                 member.state.service = None;
                 member.state.must_undrain = false;
+                // A fleet configuration that adds it again would otherwise fail without an attempt.
+                member.pardon();
             }
         }
         ended.into_iter().map(|id| Arc::clone(&self[id].target)).collect()

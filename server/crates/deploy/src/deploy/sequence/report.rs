@@ -12,7 +12,7 @@ use shared::wire::deployment::Release;
 
 use crate::deploy::sequence::host::{Fit, Goal, Host, Outcome, Report};
 use crate::deploy::sequence::member::Life;
-use crate::deploy::sequence::planner::{Duty, Move};
+use crate::deploy::sequence::planner::{Duty, Move, Want};
 use crate::deploy::sequence::trial::headline;
 use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::deploy::target::{Removal, Source};
@@ -44,17 +44,31 @@ impl<H: Host> Sequence<H> {
         self.request.as_ref()?.changes.iter().copied().find(|(part, _)| part.id == id)
     }
 
+    /// Returns the names without which the requested version of `id` must not be granted.
+    ///
+    /// Suppose that two versions have each failed alone, and the machine asks to try both. If one is halted, a turn for the
+    /// other would repeat its failure, again and again. So each needs the next, in a ring.
+    fn prerequisites(&self, id: Id) -> Vec<Id> {
+        let is_new = |id: &Id| self.asked(*id).is_some_and(|(part, _)| part.duty.is_none());
+        let Some(Want { mut after, has_failed, .. }) = Some(id).filter(is_new).and_then(|id| self.want(id)) else {
+            return Vec::new();
+        };
+        if has_failed {
+            after.extend(self.ids().skip(id.0 + 1).chain(self.ids().take(id.0)).find(is_new));
+        }
+        after
+    }
+
     fn report_service(&self) -> ServiceReport {
         let name = |id: Id| {
             let member = &self[id];
-            let want = self.asked(id).filter(|(part, _)| part.duty.is_none()).and_then(|_| self.want(id));
             // A single run vouches for nothing, because its service may never start.
             let is_witness = !self.is_one_run && !member.has_other_name();
             NameReport {
                 name: member.key,
                 live: if is_witness { member.state.releases.live.as_ref().map(|live| live.version) } else { None },
                 wants: self.asked(id).map(|(_, change)| change),
-                after: want.into_iter().flat_map(|want| want.after).map(|id| id.0).collect(),
+                after: self.prerequisites(id).into_iter().map(|id| id.0).collect(),
                 is_changing: self.is_changing(id),
                 made: if member.is_active() { member.state.made } else { None },
                 rejected: member.halting_version(),
@@ -122,6 +136,7 @@ impl<H: Host> Sequence<H> {
 
     fn health(&self, id: Id) -> Health {
         let member = &self[id];
+        let is_failing_in_queue = self.asked(id).is_some() && self[member.check].health > Health::Unknown;
         if let Some(message) = member.stop_failure() {
             Health::Unhealthy(headline(message).to_owned())
         } else if member.linked().is_some() && !self.missing(id).is_empty() {
@@ -132,7 +147,7 @@ impl<H: Host> Sequence<H> {
         {
             Health::ReloadFailed(reason.clone())
         } else if (member.linked().is_none() && !self.is_moving(id))
-            || (member.state.must_reload && member.state.releases.pending.is_some())
+            || (member.state.must_reload && member.state.releases.pending.is_some() && !is_failing_in_queue)
         {
             Health::Unknown
         } else {
@@ -191,7 +206,9 @@ impl<H: Host> Sequence<H> {
         let is_done = match &member.state.trial {
             Some(_) if member.successor().is_some() => false,
             Some(_) if live.is_none_or(|live| live.content != goal.content) => {
-                return failure("a candidate runs instead".to_owned());
+                // A version that the trial has overtaken has no result. A failure would make `rollback` skip it.
+                let is_final = self.is_one_run || member.rejection(goal).is_some();
+                return if is_final { failure("a candidate runs instead".to_owned()) } else { None };
             }
             Some(_) => true,
             None if !self.missing(id).is_empty() => member.linked().is_some_and(has_content),
@@ -227,7 +244,7 @@ impl<H: Host> Sequence<H> {
             Some(_) if member.has_other_name() || self.is_moving(id) => Fit::Inherited,
             Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
             Some(_) => Fit::OtherAttributes,
-            None if self.twins(id).next().is_none() => Fit::Absent,
+            None if self.twins(id).all(|twin| self[twin].linked().is_none()) => Fit::Absent,
             None => Fit::Inherited,
         }
     }

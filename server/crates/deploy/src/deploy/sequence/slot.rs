@@ -14,11 +14,14 @@ use crate::deploy::sequence::health::{Check, CheckId};
 use crate::deploy::sequence::host::{Host, Wanted};
 use crate::deploy::sequence::planner::{Answer, Duty, Found, Move, Permit, Standing, Wait};
 use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::target::Removal;
 
 /// How long a machine that no server counts waits for a turn, before its own delay begins.
 pub(super) const PATIENCE_MS: u64 = 60_000;
 /// How long a new machine does.
 const NEW_PATIENCE_MS: u64 = 5000;
+/// How long a restarted peer waits to hear whether it still has its slot.
+const RECALL: Duration = Duration::from_secs(10);
 /// A server repeats its answer every 10 seconds.
 const SILENCE_MS: u64 = 25_000;
 
@@ -30,10 +33,62 @@ pub(super) struct Request {
 }
 
 impl<H: Host> Sequence<H> {
+    /// Returns whether the machine has been held or forgotten, and has yet to act on that.
+    fn has_new_mark(&self) -> bool {
+        let usable = || self.members.iter().filter(|member| member.is_usable());
+        usable().map(|it| it.seen.orders.hold).max() > usable().map(|it| it.state.hold).max()
+    }
+
+    fn has_heard(&self) -> bool {
+        !self.is_counted() || self.members.iter().any(|it| it.seen.orders.latest.is_some())
+    }
+
+    /// Returns whether the servers may have given the service's slot to another machine.
+    pub(super) fn is_slot_in_doubt(&self) -> bool {
+        self.state.slot.is_some() && self.is_paced() && (!self.has_heard() || self.has_new_mark())
+    }
+
+    /// Gives the servers time to say that a slot from before the peer's start has ended.
+    ///
+    /// Suppose that web-1 dies in its turn, and is held so that web-2 gets the slot. When web-1 returns, its service may be
+    /// in use, and it must not continue its change beside web-2.
+    pub(super) async fn recall_slot(&mut self) {
+        let until_ms = self.now_ms() + millis(scaled(RECALL));
+        while self.is_slot_in_doubt()
+            && !self.has_new_mark()
+            && self.now_ms() < until_ms
+            && !self[Id(0)].seen.is_stopping
+        {
+            self.changed(until_ms).await;
+            self.members.iter_mut().for_each(|member| member.seen = member.wanted());
+        }
+        if self.has_new_mark() {
+            self.lose_slot();
+        }
+    }
+
+    /// The service still comes back, but must ask again for any other step.
+    fn lose_slot(&mut self) {
+        if self.state.slot.is_some() {
+            info!(
+                "[Deploy] {} has lost its turn, because the machine was held or forgotten",
+                self[Id(0)].target.name()
+            );
+        }
+        self.state = ServiceState { phase: self.state.phase, ..ServiceState::default() };
+        self.request = None;
+        self.well_since_ms = None;
+    }
+
     /// Keeps what the servers have said, so that it applies without them. A hold begins once the running change has ended.
     pub(super) fn remember_orders(&mut self) {
-        let must_revert = self.state.slot.is_some() && self.members.iter().any(|it| it.leaving == Some(Duty::Revert));
+        let must_revert = self.state.slot.is_some() && self.ids().any(|id| self.duty(id) == Some(Duty::Revert));
         let is_busy = self.is_starting || must_revert;
+        // Even a hold that has ended meanwhile has given the slot to the next machine.
+        if !is_busy && (self.has_new_mark() || self.is_held()) {
+            self.lose_slot();
+        }
+
         // Once it has answered, a server counts the machine. A check that fails later must not make it look new.
         let is_serving =
             self.is_counted() && self.may_be_new() && self.state.names.is_empty() && self.first_look() == Some(true);
@@ -42,13 +97,12 @@ impl<H: Host> Sequence<H> {
         for member in self.members.iter_mut().filter(|member| member.is_usable()) {
             let has_run = member.has_run();
             let Member { state, seen: Wanted { orders, policy, is_unpublished, .. }, target, pursuit, .. } = member;
-            if orders.hold > state.hold && !(is_busy && orders.hold.is_held) {
+            if orders.hold > state.hold && !is_busy {
                 if orders.hold.is_held != state.hold.is_held {
                     let change = if orders.hold.is_held { "is held, and stays as it is" } else { "is no longer held" };
                     info!("[Deploy] {} {change}", target.name());
                 }
                 state.hold = orders.hold;
-                self.well_since_ms = None;
             }
 
             state.policy = state.policy.take().max(policy.clone());
@@ -61,11 +115,6 @@ impl<H: Host> Sequence<H> {
             }
             pursuit.was_unpublished |= *is_unpublished;
             state.is_adopted = !has_run && (state.is_adopted || is_serving || (is_paced && pursuit.was_unpublished));
-        }
-
-        // The servers give the slot of a held machine to the next one, so it must ask again afterwards.
-        if self.is_held() && !is_busy {
-            self.state = ServiceState { phase: self.state.phase, ..ServiceState::default() };
         }
     }
 
@@ -184,9 +233,13 @@ impl<H: Host> Sequence<H> {
         }
 
         // Up to Grapevine 0.5.0, a server answers for one name, and marks a halted one with the endless delay. Grapevine
-        // 0.4.0 has no turn for a name without its own policy.
+        // 0.4.0 has no turn for a name without its own policy. Neither paces a removal, whose turn they would keep until its
+        // deadline, because the machine no longer reports the name.
+        let is_removal = self.members.iter().all(|it| it.target.removal == Some(Removal::Stopped));
         let is_granted = |Member { seen: Wanted { orders, .. }, state, .. }: &Member<H>| {
-            let is_waived = state.turn_delay_ms.is_none() && orders.heard_ms > request.asked_ms && !self.is_counted();
+            let is_waived = (is_removal || state.turn_delay_ms.is_none())
+                && orders.heard_ms > request.asked_ms
+                && !self.is_counted();
             is_waived || orders.granted >= self.number
         };
         let has_turn = orders().any(|orders| orders.granted >= self.number);

@@ -4,6 +4,7 @@
 //! the last save, and the service can continue from any of them.
 
 use grapevine_control::wire::deploy_state::{HeldSlot, Phase, ServiceState, State, TrialStep};
+use tracing::warn;
 
 use crate::deploy::sequence::host::{Host, Task};
 use crate::deploy::sequence::member::Life;
@@ -73,21 +74,30 @@ impl<H: Host> Sequence<H> {
 
         let is_new = |id: &Id| matches!(self[*id].life, Life::Booting | Life::Redefined) && self[*id].loaded.is_ok();
         let new: Vec<_> = self.ids().filter(is_new).collect();
-        if !new.is_empty() {
-            self.take_up(&new);
-            // Servers need the live versions now, although the rest may take long.
-            self.publish();
+        if new.is_empty() {
+            return;
         }
+
+        let is_boot = self.members.iter().all(|member| member.life == Life::Booting);
+        self.take_up(&new);
+        // Servers need the live versions now, although the rest may take long.
+        self.publish();
         for id in new {
             self[id].loaded = self[id].host.perform(Task::AwaitOrphan).await;
+        }
+        if is_boot {
+            self.recall_slot().await;
+            // The service may be starting too. Only a change that it still has a slot for is under way.
+            self.begin_start();
+            self.is_starting &= self.state.slot.is_some() || !self.is_paced();
         }
     }
 
     /// Continues where an earlier sequence has stopped.
     fn take_up(&mut self, new: &[Id]) {
         let is_legacy = self.members.iter().all(|member| member.state.service.is_none());
-        let is_boot = self.members.iter().all(|member| member.life == Life::Booting);
         let is_one_run = self.is_one_run;
+        let mark = self.members.iter().map(|member| member.state.hold).max().unwrap_or_default();
         for &id in new {
             self[id].take_up(is_one_run);
             self[id].life = Life::Running;
@@ -100,14 +110,15 @@ impl<H: Host> Sequence<H> {
                 names.dedup();
                 self.state = ServiceState {
                     phase: phase.min(self.state.phase),
-                    slot: self.state.slot.or(stored.slot),
+                    // A crash may have left a slot in one file after its revocation was saved in another.
+                    slot: self.state.slot.or(if self[id].state.hold == mark { stored.slot } else { None }),
                     names,
                     ..stored
                 };
             }
         }
 
-        self.recall_checks(is_boot);
+        self.recall_checks();
         for &id in new {
             self[id].stays_linked = !self.works_without(id);
         }
@@ -140,7 +151,9 @@ impl<H: Host> Sequence<H> {
 
     /// Writes each state that has changed, with the flags that Grapevine 0.5.0 reads after a downgrade.
     pub(super) async fn save(&mut self) -> Result<(), String> {
-        let service = Some(self.state.clone()).filter(|state| *state != ServiceState::default());
+        // Without a service's state, a release that waits for a slot would be read as a turn of Grapevine 0.5.0.
+        let is_unfinished = self.members.iter().any(|it| it.state.releases.pending.is_some() || it.is_trying());
+        let service = (is_unfinished || self.state != ServiceState::default()).then(|| self.state.clone());
         let first = self.ids().find(|id| self[*id].is_usable());
         let is_drained = self.is_drained();
         let has_passed = self.state.phase >= if self.has_drain() { Phase::Undraining } else { Phase::Serving };
@@ -174,7 +187,11 @@ impl<H: Host> Sequence<H> {
 
     /// Saves the state if the disk allows, and reports it.
     pub(super) async fn commit(&mut self) {
-        drop(self.save().await);
+        let failure = self.save().await.err();
+        if let Some(message) = failure.as_ref().filter(|it| self.save_failure.as_ref() != Some(it)) {
+            warn!("[Deploy] {message}");
+        }
+        self.save_failure = failure;
         self.publish();
     }
 }

@@ -61,7 +61,9 @@ impl<H: Host> Sequence<H> {
             self.well_since_ms = None;
         }
         // A check that has never passed may be wrong itself, so it counts against no release that is already running.
-        let counts = decides && !self.is_held() && (self.is_starting || !self.is_unproven(check));
+        // Nor does any check while a version awaits its reload, as after a crash in a slot that has since been revoked.
+        let is_unread = self.members.iter().any(|it| it.is_on_probation() && it.state.must_reload);
+        let counts = decides && !self.is_held() && (self.is_starting || !(is_unread || self.is_unproven(check)));
         if self.now_ms() < self[check].patience_ms || (counts && self.blame(check, &fault.message)) {
             return self[check].doubt();
         }

@@ -326,7 +326,14 @@ impl<H: Host> Sequence<H> {
 
         let is_undone = |goal: &Goal| self.due_version(id).is_none() && !member.has_content(current, goal);
         let is_unwanted = member.target.removal.is_some() || member.seen.version.as_ref().is_some_and(is_undone);
-        if member.leaving.is_some() || (member.is_on_probation() && is_unwanted) || self.is_candidate_in_the_way(id) {
+        // No push could replace an omitted release that has never worked, and the service would keep reading it.
+        let is_stray =
+            member.target.removal == Some(Removal::Omitted) && member.unproven().is_some() && self.has_started(id);
+        if member.leaving.is_some()
+            || (member.is_on_probation() && is_unwanted)
+            || is_stray
+            || self.is_candidate_in_the_way(id)
+        {
             return member.leaving.or(Some(Duty::Withdraw));
         }
 

@@ -7,6 +7,7 @@ mod database;
 mod definition;
 mod disk;
 mod host;
+mod limit;
 mod machine;
 mod name;
 mod peer;
@@ -17,21 +18,21 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use grapevine_control::rollout::services::Pace;
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, State, TrialState};
 use grapevine_control::wire::turn::Need;
 use tokio::runtime::{Builder, Runtime};
 
-use self::definition::KEY;
-use self::host::zone;
-use self::machine::{Faults, Flaw};
+use self::definition::{FLEET, KEY, SETTINGS};
+use self::machine::{Faults, Flaw, OldRule};
 use self::peer::Peer;
 use self::views::{CANDIDATE_PASS_MS, Views};
 use self::world::{TICK_MS, World};
 
 const FAULTS_MS: u64 = 240_000;
+/// Longer than a fault, or than a health check that hangs twice.
+const QUIET_MS: u64 = 90_000;
 const SETTLING_MS: u64 = 1_800_000;
 
 /// Checks the promises after every tick.
@@ -50,36 +51,10 @@ impl Checker<'_> {
         self.runtime.block_on(tokio::time::advance(Duration::from_millis(TICK_MS)));
         world.tick();
         self.views.check(world);
-        self.check_limit(world);
-        for rollout in world.database.names.iter().filter_map(|name| name.rollout.as_ref()) {
+        self.ticks_at_limit += u64::from(limit::check(world));
+        for rollout in world.database.names[..FLEET].iter().filter_map(|name| name.rollout.as_ref()) {
             self.check_ending(world, rollout);
         }
-    }
-
-    /// Grapevine keeps no more machines out of the load balancer than `max-parallel`, plus `max-failures` failed ones.
-    fn check_limit(&mut self, world: &World) {
-        let mut out = Vec::new();
-        for peer in &world.peers {
-            let mut machine = peer.machine();
-            if machine.is_serving() {
-                machine.account.taken_out_ms = None;
-            }
-            let account = &machine.account;
-            if !account.is_excused {
-                out.extend(account.taken_out_ms.map(|since_ms| (peer.id, since_ms, account.has_failed)));
-            }
-        }
-        let Some(Pace { parallel, failures, is_by_zone, .. }) = loosest_pace(world) else { return };
-        self.ticks_at_limit += u64::from(out.len() >= parallel);
-        if out.iter().all(|(_, since_ms, _)| *since_ms < world.now_ms) {
-            return;
-        }
-
-        let failed = out.iter().filter(|(.., has_failed)| *has_failed).count();
-        assert!(out.len() <= parallel + failures.min(failed), "out of service at {}: {out:?}", world.now_ms);
-        let counted = out.iter().filter(|(.., has_failed)| failures == 0 || !has_failed);
-        let zones: BTreeSet<_> = counted.map(|(id, ..)| zone(*id)).collect();
-        assert!(zones.len() <= 1 || !is_by_zone, "out of service at {} in {zones:?}: {out:?}", world.now_ms);
     }
 
     fn check_ending(&mut self, world: &World, rollout: &Rollout) {
@@ -100,8 +75,32 @@ impl Checker<'_> {
         }
     }
 
+    /// Runs until the fleet configuration has arrived, or no rollout or symlink has moved for some time. Returns which.
+    fn await_definition(&mut self, world: &mut World) -> bool {
+        let end_ms = world.now_ms + SETTLING_MS;
+        let mut active_ms = world.now_ms;
+        while world.definition.is_published && !world.is_defined() {
+            world.resume_all();
+            self.tick(world);
+            let rollouts = world.database.names.iter().filter_map(|name| Some(name.rollout.as_ref()?.progressed_ms));
+            active_ms =
+                rollouts.chain(world.peers.iter().map(|peer| peer.machine().swapped_ms)).fold(active_ms, u64::max);
+            if world.now_ms > active_ms + QUIET_MS {
+                return false;
+            }
+            assert!(world.now_ms < end_ms, "the fleet configuration does not settle");
+        }
+        true
+    }
+
     /// Runs until no machine has anything left to do, with an operator who helps where the manual says so.
     fn settle(&mut self, world: &mut World) {
+        if self.await_definition(world) {
+            self.settle_names(world);
+        }
+    }
+
+    fn settle_names(&mut self, world: &mut World) {
         let end_ms = world.now_ms + SETTLING_MS;
         let mut quiet_since_ms = world.now_ms;
         let names: Vec<_> =
@@ -136,7 +135,7 @@ impl Checker<'_> {
                     })
                 };
                 let is_well = peer.machine().illness.0 < world.now_ms;
-                is_well && peer.definition == world.definition && names.iter().all(is_final)
+                is_well && peer.definition.as_ref() == Some(&world.definition) && names.iter().all(is_final)
             };
             let unsettled: Vec<_> = world.peers.iter().filter(|peer| !is_settled(peer)).collect();
             let rollouts: Vec<_> = world.database.names.iter().filter_map(|name| name.rollout.as_ref()).collect();
@@ -179,29 +178,9 @@ fn has_failed(peer: &Peer, name: usize) -> bool {
     peer.status.get(&name).and_then(|status| status.result).is_some_and(|(_, result)| result == Some(false))
 }
 
-/// Returns the limit on the service. A rollout keeps the policy with which it began, but obeys those of the other names.
-fn loosest_pace(world: &World) -> Option<Pace> {
-    let pace = |policy| Pace::of(policy, world.peers.len());
-    let of_name =
-        |index: usize| world.database.names[index].policy.as_ref().or(world.definition.policy.as_ref()).map(pace);
-    let mut loosest = (0..KEY).filter_map(of_name).reduce(Pace::strictest)?;
-    for (index, rollout) in
-        world.database.names.iter().enumerate().filter_map(|(index, it)| Some((index, it.rollout.as_ref()?)))
-    {
-        let own =
-            (0..KEY).filter(|other| *other != index).filter_map(of_name).fold(pace(&rollout.policy), Pace::strictest);
-        loosest = Pace {
-            parallel: loosest.parallel.max(own.parallel),
-            failures: loosest.failures.max(own.failures),
-            is_by_zone: loosest.is_by_zone && own.is_by_zone,
-            ..own
-        };
-    }
-    Some(loosest)
-}
-
-fn run(seed: u64, runtime: &Runtime) -> Checker<'_> {
+fn run(seed: u64, old_rule: Option<OldRule>, runtime: &Runtime) -> Checker<'_> {
     let mut world = World::new(seed);
+    world.peers.iter().for_each(|peer| peer.machine().old_rule = old_rule);
     let mut checker = Checker {
         runtime,
         views: Views::default(),
@@ -210,7 +189,7 @@ fn run(seed: u64, runtime: &Runtime) -> Checker<'_> {
         ticks_at_limit: 0,
     };
     // A service that already runs is defined before its first push.
-    while world.peers[0].machine().is_serving() && world.now_ms < 5000 {
+    while world.peers[0].machine().is_serving() && (world.now_ms < 5000 || !world.is_defined()) {
         checker.tick(&mut world);
     }
     world.publish_first_versions();
@@ -244,6 +223,7 @@ fn run(seed: u64, runtime: &Runtime) -> Checker<'_> {
     };
     let before = reloads(&world);
     world.definition.checks += 1;
+    world.push_definition();
     world.peers[0].stop();
     checker.settle(&mut world);
     assert_eq!(reloads(&world), before);
@@ -259,12 +239,15 @@ fn repair(world: &mut World, checker: &mut Checker<'_>) {
     world.definition.has_key = true;
     world.discard_candidates();
     world.restore_readers();
+    world.push_definition();
     checker.settle(world);
     let is_broken = |index: &usize| {
         let runs = world.peers.iter().filter_map(|peer| peer.machine().fallback(*index));
         runs.chain(world.database.names[*index].latest.as_ref().and_then(|it| it.content))
             .any(|it| Flaw::of(it) != Flaw::None)
             || world.database.names[*index].latest.is_none()
+            // The code waits for settings that have failed, even if they have failed only beside it.
+            || (world.definition.has_after && *index == SETTINGS && world.peers.iter().any(|it| has_failed(it, SETTINGS)))
     };
     let (broken, others): (Vec<_>, Vec<_>) = world.definition.names().rev().partition(is_broken);
     let names = [&broken[..], &others].concat();
@@ -280,12 +263,24 @@ fn repair(world: &mut World, checker: &mut Checker<'_>) {
         };
         !peer.is_reader || (machine.health() == Some(true) && contents.iter().all(is_current))
     };
-    for (position, (index, content)) in (1..).zip(&contents) {
-        world.push(*index, *content, broken.len() > 1 && broken.contains(index), false);
-        if position >= broken.len() {
-            checker.settle(world);
-        }
+    let (fixes, updates) = contents.split_at(broken.len());
+    let is_misconfigured = !world.is_defined();
+    for (index, content) in fixes {
+        world.push(*index, *content, fixes.len() > 1 || is_misconfigured, false);
     }
+    if !fixes.is_empty() {
+        checker.settle(world);
+    }
+    // A configuration that restarts the service cannot pass while a name is broken.
+    if !world.is_defined() {
+        world.push_definition();
+        checker.settle(world);
+    }
+    for (index, content) in updates {
+        world.push(*index, *content, false, false);
+        checker.settle(world);
+    }
+    assert!(world.is_defined(), "the good configuration does not arrive");
 
     for peer in world.peers.iter().filter(|peer| peer.is_reader) {
         assert!(has_arrived(world, peer), "the good releases do not reach {:?}", peer.id);
@@ -307,7 +302,7 @@ fn random_operations_and_faults_break_no_promise() {
     let mut ticks_at_limit = 0;
     let mut failed = Vec::new();
     for seed in seeds.clone() {
-        let Ok(checker) = catch_unwind(AssertUnwindSafe(|| run(seed, &runtime))) else {
+        let Ok(checker) = catch_unwind(AssertUnwindSafe(|| run(seed, None, &runtime))) else {
             eprintln!("seed {seed} failed");
             failed.push(seed);
             continue;
@@ -323,10 +318,24 @@ fn random_operations_and_faults_break_no_promise() {
     assert!(count < 30 || ticks_at_limit > 10 * count as u64, "the limit needs coverage");
 }
 
+#[test]
+fn rules_of_release_0_5_0_break_the_limit() {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _clock = runtime.enter();
+    for (rule, seed) in [(OldRule::FailedCheckNeedsNoSlot, 35), (OldRule::FailureReturnsTheSlot, 11)] {
+        // Any change of the product reshuffles a seed, so the search only begins there.
+        let breaks_limit = |seed| {
+            let panic = catch_unwind(AssertUnwindSafe(|| run(seed, Some(rule), &runtime))).err();
+            panic.and_then(|it| it.downcast::<String>().ok()).is_some_and(|it| it.starts_with("out of service"))
+        };
+        assert!((seed..seed + 100).any(breaks_limit), "the judge misses {rule:?}");
+    }
+}
+
 fn replay(seed: u64) {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _clock = runtime.enter();
-    run(seed, &runtime);
+    run(seed, None, &runtime);
 }
 
 #[test]
@@ -352,4 +361,64 @@ fn table_that_another_keeps_drained_gets_a_result() {
 #[test]
 fn release_survives_a_crash_just_after_it_was_unlinked() {
     replay(492);
+}
+
+#[test]
+fn leaving_a_candidate_at_a_former_path_does_not_reload_the_service_there() {
+    replay(99);
+}
+
+#[test]
+fn configuration_may_move_a_name_that_has_never_been_published() {
+    replay(140);
+}
+
+#[test]
+fn configuration_that_is_pushed_again_retries_its_failed_move() {
+    replay(72);
+}
+
+#[test]
+fn reverted_configuration_unlinks_the_bad_name_that_it_has_added() {
+    replay(440);
+}
+
+#[test]
+fn table_that_becomes_a_service_during_its_first_start_is_still_checked() {
+    replay(1129);
+}
+
+#[test]
+fn unhealthy_machine_whose_moving_name_waits_for_another_does_not_go_first() {
+    replay(1165);
+}
+
+#[test]
+fn restart_with_a_release_that_awaits_its_turn_invents_no_slot() {
+    replay(2635);
+}
+
+#[test]
+fn halt_of_one_name_does_not_repeat_the_failure_of_another() {
+    replay(2879);
+}
+
+#[test]
+fn machine_that_blocks_the_trial_of_a_configuration_gets_it_too() {
+    replay(2548);
+}
+
+#[test]
+fn service_that_has_never_started_takes_a_fix_under_a_policy() {
+    replay(2791);
+}
+
+#[test]
+fn return_to_the_path_of_an_unaccepted_release_reloads_the_service() {
+    replay(2194);
+}
+
+#[test]
+fn interrupted_change_does_not_halt_its_own_completion() {
+    replay(3648);
 }

@@ -241,3 +241,13 @@ fn stopping_peer_finishes_a_revert_but_begins_nothing() {
     let failing = stopping.changing(CODE, Phase::Drained, Found::Failure).owing(CODE, Duty::Revert);
     assert_eq!(plan(&failing), changes(Permit::Unfinished, &[duty(CODE, Duty::Revert)]));
 }
+
+#[test]
+fn slot_that_may_have_been_revoked_covers_a_revert_but_no_new_release() {
+    let restarted = Situation { mode: Mode::InDoubt, ..serving().changing(CODE, Phase::Draining, Found::Healthy) };
+    assert_eq!(plan(&restarted.clone().pushed(CODE)), Next::Undrain);
+
+    let failing = restarted.pushed(CODE).owing(CODE, Duty::Revert);
+    assert_eq!(plan(&failing), changes(Permit::Unfinished, &[duty(CODE, Duty::Revert)]));
+    assert_eq!(plan(&Situation { mode: Mode::InDoubt, ..failed_holder().pushed(ENV) }), asks(&[take(ENV)]));
+}

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use grapevine_control::rollout::gate::{Coordination, Ledger};
 use grapevine_control::wire::rollout::{Pulse, Rollout};
-use grapevine_control::wire::turn::{PolicyRecord, Turns};
+use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
 use shared::gossip::runtime::millis;
-use shared::ids::{FileId, Version};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
@@ -24,7 +24,8 @@ use crate::roster::Roster;
 
 pub(crate) struct Database {
     pub(crate) now_ms: u64,
-    pub(crate) names: [Name; 3],
+    pub(crate) names: [Name; 4],
+    pub(crate) holds: BTreeMap<PeerId, HoldMark>,
     pub(crate) restored: Turns,
     pub(crate) pulse: Pulse,
 }
@@ -38,7 +39,12 @@ pub(crate) struct Lender {
 impl Database {
     pub(crate) fn new() -> Self {
         let names = NAMES.each_ref().map(|name| Name::new(name.name.as_str()));
-        Self { now_ms: 0, names, restored: Turns::default(), pulse: Pulse::default() }
+        Self { now_ms: 0, names, holds: BTreeMap::new(), restored: Turns::default(), pulse: Pulse::default() }
+    }
+
+    pub(crate) fn set_hold(&mut self, machine: PeerId, is_held: bool) {
+        let mark = self.holds.entry(machine).or_default();
+        *mark = HoldMark { at_ms: self.now_ms.max(mark.at_ms + 1), is_held };
     }
 
     fn ledger(&self, has_rollout: impl Fn(&Rollout) -> bool) -> Ledger {
@@ -73,6 +79,7 @@ impl Backend for Rc<Lender> {
             unsettled: names()
                 .filter_map(|it| Some((it.file.clone(), it.rollout.as_ref()?.keeps_candidate())))
                 .collect(),
+            holds: database.holds.iter().map(|(id, mark)| (*id, Hold { mark: *mark, ..Hold::default() })).collect(),
             now_ms: database.now_ms,
             ..Agenda::default()
         })
@@ -80,6 +87,11 @@ impl Backend for Rc<Lender> {
 
     async fn recover_policies(&self, _newer: BTreeSet<PolicyRecord>) -> Result<bool, StoreError> {
         Ok(false)
+    }
+
+    async fn revoke(&self, machine: PeerId) -> Result<(), StoreError> {
+        self.database.borrow_mut().set_hold(machine, false);
+        Ok(())
     }
 
     async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {

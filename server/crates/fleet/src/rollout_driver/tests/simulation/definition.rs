@@ -5,18 +5,21 @@ use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::policy::Policy;
-use grapevine_deploy::deploy::target::{HealthCheck, Removal, Service, Target};
+use grapevine_deploy::deploy::target::{HealthCheck, Removal, Service, Source, Target};
 use grapevine_deploy::deploy::{Deployment, Program};
 use shared::rng::Rng;
 use shared::wire::deployment::Attributes;
+use shared::wire::status::NameKey;
 
 pub(crate) const TIMEOUT_MS: u64 = 20_000;
 /// Indices of [`NAMES`]. The code has the shared path, and the key is added and removed.
 pub(crate) const CODE: usize = 0;
 pub(crate) const SETTINGS: usize = 1;
 pub(crate) const KEY: usize = 2;
-pub(crate) static NAMES: LazyLock<[QualifiedName; 3]> =
-    LazyLock::new(|| ["ci/site", "ci/env", "ci/key"].map(|name| name.parse().unwrap()));
+pub(crate) const FLEET: usize = 3;
+pub(crate) static NAMES: LazyLock<[QualifiedName; 4]> =
+    LazyLock::new(|| ["ci/site", "ci/env", "ci/key", "ci/fleet"].map(|name| name.parse().unwrap()));
+pub(crate) static KEYS: LazyLock<[NameKey; 4]> = LazyLock::new(|| NAMES.each_ref().map(QualifiedName::key));
 /// The service does not work with a release that has this mode.
 pub(crate) const BROKEN_MODE: u32 = 0;
 const WRONG_CHECK: &str = "/wrong";
@@ -26,6 +29,8 @@ const WRONG_CHECK: &str = "/wrong";
 pub(crate) struct Definition {
     /// `None` for `[[peer.deploy]]` tables with the same commands.
     pub(crate) policy: Option<Policy>,
+    /// Whether it comes from a fleet configuration.
+    pub(crate) is_published: bool,
     pub(crate) has_key: bool,
     /// Whether the code comes `after` the settings.
     pub(crate) has_after: bool,
@@ -82,6 +87,7 @@ impl Definition {
                 after: Vec::from_iter((self.has_after && index == CODE).then(|| NAMES[SETTINGS].clone())),
                 service: self.policy.clone().map(service),
                 removal: (self.is_removed && self.policy.is_some()).then_some(Removal::Stopped),
+                source: if self.is_published { Source::Fleet("shop.toml".to_owned()) } else { Source::Local },
                 ..deployment.into()
             }
         };
@@ -96,7 +102,8 @@ impl Definition {
             9 => self.is_removed = rng.chance(1, 2),
             0 | 1 => self.has_key ^= true,
             2 => self.has_after ^= true,
-            3 => self.shares = true,
+            // The revert of a fleet configuration would end the sharing, which the simulated disk does not model.
+            3 => self.shares |= !self.is_published,
             4 => self.is_check_wrong ^= true,
             5 => self.checks += 1,
             6 | 7 => self.paths[index] = rng.below(3),

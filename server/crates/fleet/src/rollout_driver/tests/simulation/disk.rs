@@ -168,7 +168,8 @@ impl Disk {
             Task::Swap(release) => {
                 let place = self.place(path);
                 let dir = release.map(|release| release.dir);
-                if dir != place.link {
+                // Unlinking a release that was never linked is a change too, which the earlier workers have not outlived.
+                if dir != place.link || dir.is_none() {
                     place.former = std::mem::replace(&mut place.link, dir);
                 }
             }

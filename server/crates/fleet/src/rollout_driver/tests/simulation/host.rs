@@ -11,7 +11,6 @@ use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::deploy_status::Details;
 use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
-use grapevine_control::wire::turn::Hold;
 use shared::ids::{ClusterName, PeerId};
 use shared::rng::Rng;
 use shared::wire::fleet::MachineState;
@@ -22,7 +21,7 @@ use shared::wire::zone::Zone;
 use tokio::sync::mpsc;
 
 use super::database::{Database, Lender};
-use super::definition::NAMES;
+use super::definition::KEYS;
 use super::name::Name;
 use super::peer::{MAX_DELAY_MS, Peer, Status};
 use crate::file_states::FileStates;
@@ -68,7 +67,7 @@ impl Host {
     }
 
     /// Keeps only what the roster and the catalogue store.
-    pub(crate) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self, peers: &[Peer]) {
         let reload = |(id, machine): (&PeerId, &Machine)| {
             let files = FileStates::decode_phases(&machine.files.encode_phases()).unwrap();
             let mut loaded = Machine::restore(machine.stored(), files);
@@ -76,7 +75,9 @@ impl Host {
             (*id, loaded)
         };
         let machines = self.roster.machines().iter().map(reload).collect();
-        let loaded = Loaded { index: self.roster.take_index(), machines, ..Loaded::default() };
+        let absent = peers.iter().filter(|peer| peer.was_forgotten && !self.roster.machines().contains_key(&peer.id));
+        let forgotten = absent.map(|peer| (peer.id, 0)).collect();
+        let loaded = Loaded { index: self.roster.take_index(), machines, forgotten };
         self.roster = Roster::new(Hub::new(1, true), SERVER, loaded);
         self.driver = Driver::new(Rc::clone(&self.lender));
         self.has_stopped = false;
@@ -114,10 +115,6 @@ impl Host {
             let (ticket, _) = connection.session.as_ref().unwrap();
             self.apply(*ticket, messages(peer.id, known, &status, names));
             connection.received = Some(status);
-        }
-        if peer.hold.at_ms > 0 {
-            self.has_news |= self.roster.machines().get(&peer.id).is_some_and(|known| known.hold.mark != peer.hold);
-            self.roster.set_hold(peer.id, Hold { mark: peer.hold, ..Hold::default() });
         }
     }
 
@@ -166,7 +163,7 @@ fn info(peer: PeerId, status: &Status) -> MachineInfo {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ephemeral: false,
         patterns: Some(Vec::new()),
-        deployments: status.keys().map(|name| NAMES[*name].key()).collect(),
+        deployments: status.keys().map(|name| KEYS[*name]).collect(),
         ..Machine::unreported().info
     }
 }

@@ -8,11 +8,11 @@ use std::task::Poll;
 
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{State, TrialStep};
-use grapevine_control::wire::slot::ServiceReport;
+use grapevine_control::wire::slot::{Outage, ServiceReport};
 use grapevine_control::wire::trial::{Failure, Progress};
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
-use grapevine_deploy::deploy::ordering::View;
-use grapevine_deploy::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, Task, Wanted};
+use grapevine_deploy::deploy::ordering::{Adoption, View};
+use grapevine_deploy::deploy::sequence::host::{Fault, Fit, Goal, Host, Link, Repair, Report, Task, Wanted};
 use grapevine_deploy::deploy::service_reports::ServiceReports;
 use grapevine_deploy::deploy::target::Target;
 use grapevine_deploy::hook::Step;
@@ -23,8 +23,9 @@ use shared::ids::{ContentHash, Version};
 use shared::rng::Rng;
 use shared::wire::deployment::Release;
 
-use super::definition::{BROKEN_MODE, CODE, SETTINGS, TIMEOUT_MS, has_wrong_check, index_of};
+use super::definition::{BROKEN_MODE, CODE, FLEET, KEYS, SETTINGS, TIMEOUT_MS, has_wrong_check, index_of};
 use super::disk::Disk;
+use super::limit::{Account, Paces};
 
 pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
 
@@ -83,18 +84,11 @@ pub(crate) struct Faults {
     pub(crate) undrain_ms: u64,
 }
 
-/// What the load balancer and the operator have seen of the machine's latest change.
-#[derive(Debug, Default)]
-pub(crate) struct Account {
-    /// Set if the machine was serving when Grapevine drained it, and has not served since.
-    pub(crate) taken_out_ms: Option<u64>,
-    /// Whether a command or a connection has failed since the change began.
-    pub(crate) has_failed: bool,
-    /// Whether the promise does not cover it: it had `--now` or another policy, the machine has been held, or no server has
-    /// told it of the policy.
-    pub(crate) is_excused: bool,
-    /// Tells a revert or retry from the next change.
-    slot: Option<u64>,
+/// A rule of Grapevine 0.5.0, which the machine restores in order to test the judge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OldRule {
+    FailedCheckNeedsNoSlot,
+    FailureReturnsTheSlot,
 }
 
 /// A deployment that has not ended.
@@ -102,6 +96,8 @@ pub(crate) struct Account {
 pub(crate) struct Slot {
     pub(crate) target: Arc<Target>,
     pub(crate) report: Option<Report>,
+    /// Whether the latest fleet configuration has changed it.
+    pub(crate) is_changed: bool,
 }
 
 #[derive(Debug)]
@@ -110,8 +106,12 @@ pub(crate) struct Machine {
     pub(crate) number: u8,
     pub(crate) now_ms: u64,
     /// For each name.
-    pub(crate) wanted: [Wanted; 3],
+    pub(crate) wanted: [Wanted; 4],
     pub(crate) slots: Vec<Slot>,
+    pub(crate) configuration: Option<Slot>,
+    /// Whether that has been swapped, and the peer has yet to read it.
+    pub(crate) must_read: bool,
+    pub(crate) old_rule: Option<OldRule>,
     /// The deployments that were omitted, and have ended.
     pub(crate) ended: Vec<Arc<Target>>,
     /// Whether `wanted` or `slots` has changed since the peer last read its status.
@@ -124,10 +124,11 @@ pub(crate) struct Machine {
     /// How long that health check took. The next one is overdue only after twice this time.
     check_took_ms: u64,
     /// For each name, a candidate that has failed here, and has not been pushed since.
-    pub(crate) rejected: [Option<ContentHash>; 3],
+    pub(crate) rejected: [Option<ContentHash>; 4],
     pub(crate) pushed_ms: u64,
+    pub(crate) swapped_ms: u64,
     /// The names whose latest push, rollback or abort had `--now`, or had it a moment ago.
-    pub(crate) is_urgent: [bool; 3],
+    pub(crate) is_urgent: [bool; 4],
     pub(crate) steps_in_tick: u32,
     pub(crate) reloads: u32,
     /// Whether the load balancer sends it no requests.
@@ -136,7 +137,9 @@ pub(crate) struct Machine {
     /// When a host last missed it.
     pub(crate) offline_ms: u64,
     pub(crate) faults: Faults,
-    pub(crate) is_unlimited: bool,
+    pub(crate) paces: Paces,
+    /// Whether it has been held or forgotten, and cannot have learnt that in time.
+    pub(crate) is_unaware: bool,
     pub(crate) services: ServiceReports,
     /// The latest reload, start of the peer or end of a hold.
     pub(crate) interrupted_ms: u64,
@@ -145,9 +148,9 @@ pub(crate) struct Machine {
     rng: Rng,
     pub(crate) disk: Disk,
     /// Where the service looks for each name.
-    paths: [Option<PathBuf>; 3],
+    paths: [Option<PathBuf>; 4],
     /// The releases that the service has loaded, and the time of that reload.
-    service: Option<([Option<Release>; 3], u64)>,
+    service: Option<([Option<Release>; 4], u64)>,
 }
 
 impl Machine {
@@ -157,21 +160,26 @@ impl Machine {
             now_ms: 0,
             wanted: Default::default(),
             slots: Vec::new(),
+            configuration: None,
+            must_read: false,
+            old_rule: None,
             ended: Vec::new(),
             has_changed: false,
             dies_in: None,
             illness: (0, false),
             passed_ms: 0,
             check_took_ms: 0,
-            rejected: [None; 3],
+            rejected: [None; 4],
             pushed_ms: 0,
-            is_urgent: [false; 3],
+            swapped_ms: 0,
+            is_urgent: [false; 4],
             steps_in_tick: 0,
             reloads: 0,
             is_drained: false,
             account: Account::default(),
             faults: Faults::default(),
-            is_unlimited: false,
+            paces: Paces::default(),
+            is_unaware: false,
             services: ServiceReports::default(),
             interrupted_ms: 0,
             has_crashed: false,
@@ -186,7 +194,33 @@ impl Machine {
 
     /// Returns the report of the deployment that a name has in the machine's definition.
     pub(crate) fn report(&self, name: usize) -> Option<&Report> {
-        self.slots.iter().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?.report.as_ref()
+        self.all_slots().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?.report.as_ref()
+    }
+
+    pub(crate) fn all_slots(&self) -> impl Iterator<Item = &Slot> {
+        self.slots.iter().chain(&self.configuration)
+    }
+
+    fn view<'a>(&'a self, Slot { target, report, .. }: &'a Slot) -> View<'a, &'a Wanted> {
+        View { target, report: report.as_ref(), wanted: &self.wanted[index_of(target)] }
+    }
+
+    /// The fleet configuration's built-in health check. Returns `None` while it waits for the service.
+    fn judge_configuration(&mut self, is_on_probation: bool) -> Option<bool> {
+        let changed = self.slots.iter().filter(|slot| slot.is_changed || self.wanted[CODE].is_outdated);
+        let adoptions: Vec<_> = changed.map(|slot| self.view(slot).adoption()).collect();
+        let is_open = adoptions.iter().any(|it| matches!(it, Adoption::Applying | Adoption::Downloading));
+        let is_unlisted = self.wanted.iter().any(|it| it.latest.is_none() && !it.is_unpublished);
+        if is_open || is_unlisted || self.must_read || self.wanted[CODE].is_outdated {
+            return None;
+        }
+
+        let has_failed = is_on_probation && adoptions.iter().any(|it| matches!(it, Adoption::Failed(_)));
+        if has_failed {
+            self.trace(|| format!("{adoptions:?}"));
+            self.slots.iter_mut().for_each(|slot| slot.is_changed = false);
+        }
+        Some(!has_failed)
     }
 
     /// Returns the latest hold that any deployment has saved.
@@ -279,15 +313,12 @@ impl Machine {
     /// Tells each name which other one it waits for.
     pub(crate) fn order(&mut self) {
         self.has_changed = true;
-        let mut views = Vec::new();
-        for Slot { target, report } in &self.slots {
-            views.push(View { target, report: report.as_ref(), wanted: &self.wanted[index_of(target)] });
-        }
-        let code = views.iter().position(|view| index_of(view.target) == CODE && view.target.removal.is_none());
-        let awaited = code.map(|code| View::awaited(&views).swap_remove(code)).unwrap_or_default();
-        let wanted = &mut self.wanted[CODE];
-        if std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
-            wanted.revision += 1;
+        let views: Vec<_> = self.all_slots().map(|slot| self.view(slot)).collect();
+        for (slot, awaited) in self.slots.iter().zip(View::awaited(&views)) {
+            let wanted = &mut self.wanted[index_of(&slot.target)];
+            if slot.target.removal.is_none() && std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
+                wanted.revision += 1;
+            }
         }
     }
 
@@ -306,8 +337,9 @@ impl Machine {
     }
 
     pub(crate) fn review_services(&mut self) {
-        self.services
-            .review(self.slots.first().map(|slot| (0, slot.target.name().key())).into_iter().collect(), |_| true);
+        let service = self.slots.first().map(|slot| (0, KEYS[index_of(&slot.target)]));
+        let configuration = self.configuration.as_ref().map(|_| (1, KEYS[FLEET]));
+        self.services.review(service.into_iter().chain(configuration).collect(), |_| true);
         self.has_changed = true;
     }
 
@@ -342,12 +374,12 @@ impl Machine {
         };
         let slot = self.services.combined().services.first().and_then(|service| service.slot);
         if self.account.taken_out_ms.is_none() && (slot.is_none() || slot != self.account.slot) {
-            let is_excused =
-                self.is_unlimited || self.slots.iter().any(is_urgent) || !self.slots.iter().any(knows_policy);
+            let is_exempt = self.slots.iter().any(is_urgent) || !self.slots.iter().any(knows_policy);
+            let pace = if is_exempt { None } else { self.paces.loosest() };
             self.account =
-                Account { is_excused, slot, has_failed: self.offline_ms + GRANT_MS > self.now_ms, taken_out_ms: None };
+                Account { pace, slot, has_failed: self.offline_ms + GRANT_MS > self.now_ms, taken_out_ms: None };
         }
-        if self.is_serving() {
+        if self.is_serving() && !self.is_unaware {
             self.account.taken_out_ms = Some(self.now_ms);
         }
         self.is_drained = true;
@@ -405,8 +437,15 @@ impl Machine {
 
     fn perform(&mut self, target: &Target, task: Task<String>) {
         self.trace(|| format!("{:?} {task:?}", target.deployment.path));
-        let before = &self.disk.place(&target.deployment.path).state.clone();
+        let was_trying = self
+            .disk
+            .place(&target.deployment.path)
+            .state
+            .trial
+            .as_ref()
+            .is_some_and(|it| it.step == TrialStep::Trying);
         match &task {
+            task if index_of(target) == FLEET => self.must_read |= matches!(task, Task::Swap(_)),
             Task::Swap(release) => {
                 assert!(!self.hold().is_held, "changed a held machine");
                 // A rejection belongs to the revision, so it lapses when another name changes.
@@ -417,19 +456,22 @@ impl Machine {
                     !is_alone || release.as_ref().is_none_or(|it| rejected != Some(it.content)),
                     "linked a rejected release"
                 );
-                self.rejected = [None; 3];
+                self.rejected = [None; 4];
                 self.rejected[name] = if is_alone { rejected } else { None };
             }
             Task::Delete => {
                 let is_read = self.paths.contains(&Some(target.deployment.path.clone()));
                 assert!(!is_read || self.service.is_none(), "deleted the releases of a running service");
             }
-            Task::Save(state) if before.trial.as_ref().is_some_and(|it| it.step == TrialStep::Trying) => {
+            Task::Save(state) if was_trying => {
                 let soaked = state.trial.as_ref().filter(|it| it.step != TrialStep::Trying).and_then(|it| it.soak);
                 let end_ms = soaked.map_or(0, |soak| self.interrupted_ms + soak.duration_ms);
                 assert!(self.now_ms >= end_ms, "the soak was cut short");
             }
             _ => {}
+        }
+        if matches!(task, Task::Swap(_)) {
+            self.swapped_ms = self.now_ms;
         }
         self.disk.perform(target, task);
         // Only the path that the service reads has workers.
@@ -456,6 +498,18 @@ impl Handle {
         };
         let Some(until_ms) = until_ms else { return pending().await };
         poll_fn(|_| if self.now_ms() >= until_ms { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    async fn run_built_in(&self, step: Step) -> bool {
+        if step == Step::Check {
+            self.0.lock().slots.iter_mut().for_each(|slot| slot.is_changed = false);
+        }
+        let Report { activity, runs, .. } = self.0.lock().report(FLEET).cloned().unwrap_or_default();
+        let is_on_probation = activity == Activity::Activating || runs.is_some_and(|runs| runs.rollout.is_some());
+        if step != Step::Health || !(is_on_probation || activity == Activity::Reverting) {
+            return true;
+        }
+        poll_fn(|_| self.0.lock().judge_configuration(is_on_probation).map_or(Poll::Pending, Poll::Ready)).await
     }
 
     async fn check_health(&self) -> bool {
@@ -506,16 +560,18 @@ impl Host for Handle {
 
     fn report(&self, report: Report) {
         let machine = &mut *self.0.lock();
-        let position = machine.slots.iter().position(|slot| slot.target == self.1).unwrap();
-        if machine.slots[position].report.as_ref() == Some(&report) {
+        let mut slots = machine.slots.iter_mut().chain(&mut machine.configuration);
+        let slot = slots.find(|slot| Arc::ptr_eq(&slot.target, &self.1)).unwrap();
+        if slot.report.as_ref() == Some(&report) {
             return;
         }
+        let before = slot.report.replace(report.clone()).unwrap_or_default();
         machine.trace(|| format!("{:?} {report:?}", self.1.deployment.path));
-        let before = machine.slots[position].report.replace(report.clone()).unwrap_or_default();
         let trial = report.trial.as_ref().filter(|_| report.trial != before.trial).map(|trial| &trial.progress);
         if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
             // A rejection belongs to the content and the definition together, and a former path has another definition.
             && self.1.removal.is_none()
+ && report.fit != Fit::OtherAttributes
             && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
         {
             machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
@@ -523,9 +579,13 @@ impl Host for Handle {
         machine.order();
     }
 
-    fn report_service(&self, report: ServiceReport) {
+    fn report_service(&self, mut report: ServiceReport) {
         let mut machine = self.0.lock();
-        if machine.services.set(vec![0], report.clone()) {
+        if machine.old_rule == Some(OldRule::FailureReturnsTheSlot) && report.outage == Some(Outage::Failed) {
+            report.slot = None;
+            report.outage = None;
+        }
+        if machine.services.set(vec![usize::from(index_of(&self.1) == FLEET)], report.clone()) {
             machine.trace(|| format!("{report:?}"));
             machine.review_services();
         }
@@ -587,6 +647,7 @@ impl Host for Handle {
         let mut command = pin!(async {
             self.step(if step == Step::Check { 600 } else { 0 }).await;
             let has_passed = match step {
+                step if index_of(&self.1) == FLEET => self.run_built_in(step).await,
                 Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
                 Step::Drain => self.0.lock().drain(),
                 Step::Undrain => self.0.lock().undrain(&self.1),
@@ -603,7 +664,8 @@ impl Host for Handle {
             Poll::Pending => cancel.as_mut().poll(context).map(|()| false),
             ready @ Poll::Ready(_) => ready,
         };
-        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed"), is_refused: false };
+        let is_refused = self.0.lock().old_rule == Some(OldRule::FailedCheckNeedsNoSlot);
+        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed"), is_refused };
         let has_passed = poll_fn(poll).await;
         self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
         self.0.lock().account.has_failed |= !has_passed;

@@ -17,7 +17,7 @@ use grapevine_control::wire::trial::{RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{HoldMark, TurnOrder};
 use grapevine_deploy::deploy::plan::plan;
 use grapevine_deploy::deploy::record::least_advanced;
-use grapevine_deploy::deploy::sequence::host::{Goal, Report, Wanted};
+use grapevine_deploy::deploy::sequence::host::{Fit, Goal, Report, Wanted};
 use grapevine_deploy::deploy::sequence::{Member, Sequence};
 use grapevine_deploy::deploy::target::{Removal, Target};
 use parking_lot::{Mutex, MutexGuard};
@@ -27,14 +27,17 @@ use shared::wire::labels::Labels;
 use shared::wire::update::FileUpdate;
 use tokio::sync::mpsc;
 
-use super::definition::{CODE, Definition, NAMES, index_of};
+use super::definition::{CODE, Definition, FLEET, KEYS, NAMES, index_of};
 use super::machine::{Flaw, Handle, Machine, Slot};
+use super::world::TICK_MS;
 use crate::roster::reports::Ticket;
 
 pub(crate) const MAX_DELAY_MS: u64 = 1500;
 /// A machine has most of them, and a confidential name needs one.
 pub(crate) const LABELS: [&str; 4] = ["a=1", "b=1", "c=1", "d=1"];
 pub(crate) const EVERY_LABEL: &str = "all=1";
+/// How long a restarted peer waits to hear of a hold.
+const RECALL_MS: u64 = 10_000;
 const SHUTDOWN_GRACE_MS: u64 = 5000;
 
 /// All that a peer has told a host.
@@ -99,17 +102,22 @@ pub(crate) struct Peer {
     pub(crate) labels: Labels,
     /// Only the code is ever confidential.
     pub(crate) is_reader: bool,
-    pub(crate) hold: HoldMark,
+    hold: HoldMark,
+    pub(crate) was_forgotten: bool,
+    started_ms: u64,
     pub(crate) status: Status,
     /// Grows whenever `status` may have changed, which saves comparing it.
     status_number: u64,
     /// When the process starts again after it has ended.
     pub(crate) restart_ms: u64,
-    pub(crate) definition: Definition,
+    /// `None` until it has its first fleet configuration.
+    pub(crate) definition: Option<Definition>,
     machine: Arc<Mutex<Machine>>,
-    offered: [Option<Arc<FileUpdate>>; 3],
-    retries: [u64; 3],
+    offered: [Option<Arc<FileUpdate>>; 4],
+    retries: [u64; 4],
     process: Option<Process>,
+    /// The sequence of the fleet configuration.
+    configurer: Option<Process>,
     stop_ms: u64,
 }
 
@@ -122,14 +130,17 @@ impl Peer {
             connections: Default::default(),
             is_reader: true,
             hold: HoldMark::default(),
+            was_forgotten: false,
+            started_ms: 0,
             status: Status::default(),
             status_number: 0,
             restart_ms: 0,
-            definition: Definition::default(),
+            definition: None,
             machine: Arc::new(Mutex::new(Machine::new(number, Rng::from_seed(rng.any())))),
             offered: Default::default(),
-            retries: [0; 3],
+            retries: [0; 4],
             process: None,
+            configurer: None,
             stop_ms: u64::MAX,
         }
     }
@@ -139,25 +150,55 @@ impl Peer {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.process.is_some()
+        self.process.is_some() || self.configurer.is_some()
     }
 
     /// Tells the judge what an operator can see of the peer.
-    pub(crate) fn observe(&self) {
-        let mut machine = self.machine();
+    pub(crate) fn observe(&mut self, hold: HoldMark) {
+        let mut machine = self.machine.lock();
         if self.connections.iter().any(|connection| connection.received.is_none()) {
             machine.account.has_failed = true;
             machine.offline_ms = machine.now_ms;
         }
-        if self.hold.is_held {
-            machine.account.is_excused = true;
+
+        let is_news = std::mem::replace(&mut self.hold, hold) != hold;
+        if is_news {
+            machine.account.taken_out_ms = None;
         }
+        let is_cut_off =
+            machine.now_ms + TICK_MS >= self.started_ms + RECALL_MS && machine.wanted[CODE].orders.hold < hold;
+        machine.is_unaware = (machine.is_unaware || is_news || is_cut_off) && machine.hold() < hold;
     }
 
     fn tell_all(&self, change: impl Fn(&mut Wanted)) {
         for wanted in &mut self.machine().wanted {
             change(wanted);
             wanted.revision += 1;
+        }
+    }
+
+    fn set_outdated(&self, is_outdated: bool) {
+        for wanted in &mut self.machine().wanted[..FLEET] {
+            wanted.is_outdated = is_outdated;
+            wanted.revision += 1;
+        }
+    }
+
+    /// Adopts the linked fleet configuration, or now and then the `local` definition.
+    fn redefine(&mut self, local: &Definition, published: &[Definition], rng: &mut Rng) {
+        let definition = if local.is_published {
+            let mut machine = self.machine();
+            if !std::mem::take(&mut machine.must_read) {
+                return;
+            }
+            let linked = machine.disk.linked(&machine.configuration.as_ref().unwrap().target.deployment.path);
+            linked.map(|release| &published[usize::from(release.content.0[1])])
+        } else {
+            Some(local)
+        };
+        if self.definition.as_ref() != definition && (local.is_published || !self.is_running() || rng.chance(1, 4)) {
+            self.definition = definition.cloned();
+            self.set_outdated(true);
         }
     }
 
@@ -170,10 +211,11 @@ impl Peer {
     pub(crate) fn kill(&mut self) {
         self.machine().trace(|| "ends".to_owned());
         self.process = None;
+        self.configurer = None;
         self.connections.iter_mut().for_each(|connection| connection.cut(0));
     }
 
-    fn start(&mut self, rng: &mut Rng) {
+    fn start(&mut self, has_configuration: bool, rng: &mut Rng) {
         self.tell_all(|wanted| {
             let Wanted { latest, is_stalled, version, unstored, .. } = wanted.clone();
             *wanted = Wanted { latest, is_stalled, version, unstored, ..Wanted::default() };
@@ -183,15 +225,24 @@ impl Peer {
         self.machine().dies_in = None;
         self.status = Status::default();
         self.stop_ms = u64::MAX;
+        self.started_ms = self.machine.lock().now_ms;
+        self.machine().is_unaware = false;
+
+        if has_configuration {
+            let target = Arc::new(Target::config_from(NAMES[FLEET].clone(), Path::new("/3")));
+            let member = Member::new(Handle(Arc::clone(&self.machine), Arc::clone(&target)), Arc::clone(&target), None);
+            self.machine().configuration = Some(Slot { target, report: None, is_changed: false });
+            self.configurer = Some(Box::pin(Sequence::new(vec![member], false, Rng::from_seed(rng.any())).run()));
+        }
         self.start_sequence(rng);
     }
 
     /// Continues with the deployments that have not ended, as the deployer does.
     fn start_sequence(&mut self, rng: &mut Rng) {
-        self.tell_all(|wanted| wanted.is_outdated = false);
+        self.set_outdated(false);
         let mut machine = self.machine.lock();
         let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
-        let mut defined = self.definition.targets();
+        let mut defined = self.definition.as_ref().map(Definition::targets).unwrap_or_default();
         let has_releases = |target: &Target| machine.disk.has_releases(&target.deployment.path);
         let is_moved =
             |target: &Target| known.iter().chain(&machine.ended).any(|it| has_releases(it) && it.is_ended_by(target));
@@ -206,19 +257,21 @@ impl Peer {
         let mut members = Vec::new();
         for target in service {
             let report = former.iter().find(|slot| slot.target.deployment.path == target.deployment.path);
-            let report = report.and_then(|slot| slot.report.clone()).map(|it| Report { outcome: None, ..it });
-            // Other settings are a reason to try a release again.
+            let is_changed = report.is_none_or(|it| it.is_changed || it.target != target || it.report.is_none());
+            let report =
+                report.and_then(|slot| slot.report.clone()).map(|it| Report { outcome: None, fit: Fit::Unknown, ..it });
+            // Another definition makes another revision.
             if !known.contains(&target) {
-                machine.rejected[index_of(&target)] = None;
+                machine.rejected = [None; 4];
             }
             members.push(Member::new(
                 Handle(Arc::clone(&self.machine), Arc::clone(&target)),
                 Arc::clone(&target),
                 report.clone(),
             ));
-            machine.slots.push(Slot { target, report });
+            machine.slots.push(Slot { target, report, is_changed });
         }
-        for name in (0..NAMES.len()).filter(|name| known.iter().all(|target| index_of(target) != *name)) {
+        for name in (0..FLEET).filter(|name| known.iter().all(|target| index_of(target) != *name)) {
             let Wanted { revision, is_stopping, .. } = machine.wanted[name];
             let orders = Orders { hold: machine.wanted[CODE].orders.hold, ..Orders::default() };
             machine.wanted[name] = Wanted { revision, orders, is_stopping, ..Wanted::default() };
@@ -242,36 +295,37 @@ impl Peer {
         &mut self,
         latest: &[Option<Arc<FileUpdate>>],
         definition: &Definition,
+        published: &[Definition],
         now_ms: u64,
         rng: &mut Rng,
     ) {
         self.machine().now_ms = now_ms;
         self.machine().steps_in_tick = 0;
-        if self.definition != *definition && (!self.is_running() || rng.chance(1, 4)) {
-            self.definition = definition.clone();
-            self.tell_all(|wanted| wanted.is_outdated = true);
-        }
+        self.redefine(definition, published, rng);
         if !self.is_running() && now_ms >= self.restart_ms {
-            self.start(rng);
+            self.start(definition.is_published, rng);
         }
-        if self.is_running() {
-            self.receive(latest, now_ms, rng);
+        if !self.is_running() {
+            return;
         }
-        let Some(process) = &mut self.process else { return };
-        let mut has_ended = false;
-        if let Poll::Ready(ended) = process.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+
+        self.receive(latest, now_ms, rng);
+        poll(&mut self.configurer);
+        self.redefine(definition, published, rng);
+        if let Some(ended) = poll(&mut self.process) {
             self.machine().slots.retain(|slot| !ended.contains(&slot.target));
             for target in ended.iter().filter(|target| target.removal == Some(Removal::Omitted)) {
                 let mut machine = self.machine();
                 machine.ended.retain(|other| other.name() != target.name());
                 machine.ended.push(Arc::new(Target { removal: Some(Removal::Ended), ..Target::clone(target) }));
             }
-            has_ended = self.stop_ms < u64::MAX;
-            if !has_ended {
+            if self.stop_ms == u64::MAX {
                 self.start_sequence(rng);
             }
         }
+
         self.update_status();
+        let has_ended = !self.is_running();
         if has_ended || now_ms >= self.stop_ms || self.machine().dies_in == Some(0) {
             for connection in self.connections.iter_mut().filter(|_| has_ended) {
                 if let Some((ticket, _)) = connection.session.take() {
@@ -295,10 +349,11 @@ impl Peer {
             return;
         }
         self.status_number += 1;
-        let group = machine.slots.iter().map(|slot| slot.target.name().key()).min();
+        let group = machine.slots.iter().map(|slot| KEYS[index_of(&slot.target)]).min();
         let mut status = BTreeMap::new();
-        for name in machine.slots.iter().map(|slot| index_of(&slot.target)) {
-            let slots = || machine.slots.iter().filter(|slot| index_of(&slot.target) == name);
+        for name in machine.all_slots().map(|slot| index_of(&slot.target)) {
+            let group = if name == FLEET { Some(KEYS[FLEET]) } else { group };
+            let slots = || machine.all_slots().filter(|slot| index_of(&slot.target) == name);
             let records = slots().map(|slot| Some(slot.report.as_ref()?.record(&slot.target, group?, &[])));
             let records: Option<Vec<_>> = records.collect();
             let reports = || slots().filter_map(|slot| slot.report.as_ref());
@@ -327,7 +382,7 @@ impl Peer {
         let mut machine = self.machine.lock();
         let revisions = machine.wanted.each_ref().map(|wanted| wanted.revision);
         let of_file = |file: &FileId| NAMES.iter().position(|name| name.name.as_str() == file.as_str());
-        let of_key = |key| NAMES.iter().position(|name| name.key() == key);
+        let of_key = |key| KEYS.iter().position(|it| *it == key);
         for connection in &mut self.connections {
             while connection.requests.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
                 && let Some((_, request)) = connection.requests.pop_front()
@@ -389,6 +444,15 @@ impl Peer {
             machine.order();
         }
     }
+}
+
+/// Runs a sequence until it waits. Returns its result if it has ended.
+fn poll(process: &mut Option<Process>) -> Option<Vec<Arc<Target>>> {
+    let Poll::Ready(ended) = process.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
+        return None;
+    };
+    *process = None;
+    Some(ended)
 }
 
 /// Takes one step towards the latest version and the candidate. Returns whether there was any.

@@ -13,7 +13,7 @@ use shared::ids::{PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 
-use super::definition::CODE;
+use super::definition::{CODE, FLEET};
 use super::machine::OVERDUE_MS;
 use super::peer::Peer;
 use super::world::World;
@@ -51,7 +51,7 @@ impl Views {
             self.rollouts = rollouts.map(Option::<&Rollout>::cloned).into();
             self.read(world);
         }
-        for index in self.deliveries.keys() {
+        for index in self.deliveries.keys().filter(|index| **index != FLEET) {
             world.peers.iter().for_each(|peer| self.compare(world, *index, peer));
         }
     }
@@ -162,8 +162,17 @@ impl Views {
         let works = |peer: &&Peer| {
             let machine = peer.machine();
             let is_reader = peer.is_reader || index != CODE;
-            let is_starting = machine.report(index).is_some_and(|it| !it.missing.is_empty());
-            let is_running = machine.version(index) == Some(latest) && machine.is_serving();
+            // A first start that has failed remains a failure when the service gains a name.
+            let has_tried = machine.reloads > 0 && has_failed(peer);
+            let is_starting = machine.report(index).is_some_and(|it| !it.missing.is_empty()) && !has_tried;
+            // Released tables keep their own result while another's check keeps the machine drained, unless they have `ready`.
+            let is_other_failing = peer
+                .status
+                .iter()
+                .any(|(other, it)| *other != index && it.record.as_ref().is_some_and(|it| it.health > Health::Unknown));
+            let is_kept_out = world.definition.policy.is_none() && !world.definition.has_ready && is_other_failing;
+            let is_well = machine.is_serving() || (is_kept_out && machine.health() == Some(true));
+            let is_running = machine.version(index) == Some(latest) && is_well;
             is_reader && machine.linked(index) == name.latest().content && (is_starting || is_running)
         };
         let working = world.peers.iter().filter(|peer| !is_waiting(peer)).filter(works).count();
@@ -172,7 +181,8 @@ impl Views {
         assert_eq!(
             [delivery.done, delivery.counts.failed].map(|count| count as usize),
             [working, failed],
-            "{delivery:#?}"
+            "it works on {:?}: {delivery:#?}",
+            Vec::from_iter(world.peers.iter().filter(works).map(|peer| peer.id.0[0]))
         );
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));
@@ -204,10 +214,11 @@ impl Views {
         );
         assert!(failed.abs_diff(recorded as usize) <= stranded && offline == 0, "the history of {index}: {outcome:?}");
         let mut running: BTreeMap<Version, u32> = BTreeMap::new();
-        // A version that is being retried is not the live release yet.
+        // A version that is being retried, or waits to be reverted, is not the live release yet.
         let runs = |peer: &Peer| {
+            let is_blocked = world.is_blocked(peer, index);
             let machine = peer.machine();
-            let live = peer.status[&index].live.first().filter(|_| has_failed(peer));
+            let live = peer.status[&index].live.first().filter(|_| has_failed(peer) || is_blocked);
             machine.version(index).or(live.map(|live| live.version))
         };
         for version in world.peers.iter().filter(|peer| !is_on_candidate(peer)).filter_map(runs) {

@@ -3,13 +3,13 @@
 use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::trial::Candidate;
-use grapevine_control::wire::turn::{HoldMark, Need};
+use grapevine_control::wire::turn::Need;
 use grapevine_control::wire::wait::WaitReason;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
 
 use super::database::Database;
-use super::definition::{CODE, Definition, KEY, NAMES, SETTINGS};
+use super::definition::{CODE, Definition, FLEET, KEY, KEYS, SETTINGS};
 use super::host::{Host, send_requests};
 use super::machine::{Flaw, IS_TRACED};
 use super::name::Name;
@@ -17,7 +17,7 @@ use super::peer::{EVERY_LABEL, LABELS, Peer};
 
 pub(crate) const TICK_MS: u64 = 200;
 /// Longer than any change that an earlier rule has allowed.
-const AFTERMATH_MS: u64 = 60_000;
+pub(crate) const AFTERMATH_MS: u64 = 60_000;
 const MAX_PEERS: u8 = 7;
 
 pub(crate) struct World {
@@ -26,8 +26,8 @@ pub(crate) struct World {
     pub(crate) database: Database,
     pub(crate) definition: Definition,
     pub(crate) peers: Vec<Peer>,
-    /// Until when a machine may still begin a change that another policy has allowed.
-    pub(crate) unlimited_until_ms: u64,
+    /// The definition in each content of the fleet configuration.
+    pub(crate) published: Vec<Definition>,
     saved_pulse: Pulse,
     pub(crate) hosts: [Host; 2],
 }
@@ -41,12 +41,13 @@ impl World {
                 shares: rng.chance(3, 4),
                 has_after: rng.chance(1, 3),
                 has_ready: rng.chance(1, 2),
+                is_published: seed.is_multiple_of(4),
                 ..Definition::default()
             },
             rng,
             now_ms: 0,
             database: Database::new(),
-            unlimited_until_ms: 0,
+            published: Vec::new(),
             saved_pulse: Pulse::default(),
             hosts: [Host::new(), Host::new()],
         };
@@ -59,7 +60,32 @@ impl World {
         } else {
             world.database.names[CODE].policy = policy;
         }
+        if world.definition.is_published && world.rng.chance(1, 2) {
+            world.database.names[FLEET].policy = Some(world.new_policy());
+        }
+        world.push_definition();
         world
+    }
+
+    /// Without a fleet configuration, the machines find the definition by themselves.
+    pub(crate) fn push_definition(&mut self) {
+        if self.definition.is_published {
+            self.published.push(self.definition.clone());
+            let content = self.new_content(FLEET, Flaw::None);
+            self.push(FLEET, content, false, false);
+        }
+    }
+
+    /// Returns whether every machine has the operator's definition for good.
+    pub(crate) fn is_defined(&self) -> bool {
+        let fleet = &self.database.names[FLEET];
+        let has_applied = |peer: &Peer| {
+            let result = peer.status.get(&FLEET).and_then(|status| status.result);
+            peer.definition.as_ref() == Some(&self.definition)
+                && result == fleet.latest.as_ref().map(|it| (it.version, Some(true)))
+        };
+        fleet.latest.as_ref().and_then(|it| it.content) == fleet.contents.last().copied()
+            && self.peers.iter().all(has_applied)
     }
 
     pub(crate) fn publish_first_versions(&mut self) {
@@ -97,11 +123,6 @@ impl World {
         name.turns.set_urgent(is_now, aborted, self.now_ms);
     }
 
-    fn lift_limit(&mut self) {
-        self.unlimited_until_ms = self.now_ms + AFTERMATH_MS;
-        self.peers.iter().for_each(|peer| peer.machine().account.is_excused = true);
-    }
-
     /// Stages `content` or, for a rollback or with `is_now`, publishes it. A promotion from another name is a push too.
     pub(crate) fn push(&mut self, index: usize, content: ContentHash, is_rollback: bool, is_now: bool) {
         if *IS_TRACED {
@@ -122,7 +143,8 @@ impl World {
             host.has_news = true;
         } else if !is_now
             && !is_rollback
-            && let Some(policy) = name.policy.clone().or(host.roster.declared(NAMES[index].key()).policy)
+            && !host.roster.is_unstarted(KEYS[index])
+            && let Some(policy) = name.policy.clone().or(host.roster.declared(KEYS[index]).policy)
         {
             let candidate = Candidate { rollout: self.now_ms, base: latest.version, update: next };
             name.rollout = Some(Rollout::new(candidate, policy, self.now_ms));
@@ -184,15 +206,13 @@ impl World {
                 let policy = self.rng.chance(2, 3).then(|| self.new_policy());
                 if index == KEY {
                     self.definition.policy = policy;
+                    self.push_definition();
                 } else {
                     self.database.names[index].policy = policy;
                 }
-                self.lift_limit();
             }
-            (19..=21, _) => {
-                let hold = &mut self.rng.pick(&mut self.peers).unwrap().hold;
-                *hold = HoldMark { at_ms: self.now_ms, is_held: !hold.is_held };
-            }
+            (19 | 20, _) => self.database.set_hold(self.rng.pick(&self.peers).unwrap().id, true),
+            (21, _) => self.write_off(),
             (22, _) => {
                 self.note_push(CODE);
                 let code = &mut self.database.names[CODE];
@@ -205,7 +225,34 @@ impl World {
                 self.saved_pulse = self.database.pulse.clone();
             }
             (24, _) => self.restore(),
-            _ => self.definition.change(&mut self.rng),
+            _ => {
+                self.definition.change(&mut self.rng);
+                self.push_definition();
+            }
+        }
+    }
+
+    /// A drained machine's peer dies. The operator holds or forgets the machine, and undrains it if it has ever worked.
+    fn write_off(&mut self) {
+        let Some(peer) = self.peers.iter_mut().find(|peer| peer.machine().is_drained) else { return };
+        if self.hosts.iter().any(|host| host.has_stopped) {
+            return;
+        }
+        peer.kill();
+        peer.restart_ms = self.now_ms + 3000 + self.rng.below(20_000);
+        let has_worked = peer.machine().version(CODE).is_some();
+        peer.machine().is_drained = !has_worked;
+        peer.machine().account.taken_out_ms = None;
+        if self.rng.chance(1, 2) {
+            return self.database.set_hold(peer.id, true);
+        }
+
+        peer.was_forgotten = true;
+        for (number, host) in self.hosts.iter_mut().enumerate() {
+            host.hear(peer, number, &self.database.names, self.now_ms);
+            host.roster.forget(peer.id);
+            host.has_news = true;
+            host.drive(&mut self.database);
         }
     }
 
@@ -230,8 +277,8 @@ impl World {
 
     /// Ends a hold at any time, also a moment after it has begun.
     pub(crate) fn unhold(&mut self) {
-        for hold in self.peers.iter_mut().map(|peer| &mut peer.hold).filter(|hold| hold.is_held) {
-            *hold = HoldMark { at_ms: self.now_ms + 1, is_held: false };
+        for (id, _) in self.database.holds.clone().into_iter().filter(|(_, hold)| hold.is_held) {
+            self.database.set_hold(id, false);
         }
     }
 
@@ -298,6 +345,7 @@ impl World {
     pub(crate) fn tick(&mut self) {
         self.now_ms += TICK_MS;
         self.database.now_ms = self.now_ms;
+        self.share_returns();
         for host in 0..2 {
             if self.hosts[host].down_until_ms <= self.now_ms {
                 self.step_host(host);
@@ -308,9 +356,8 @@ impl World {
             self.database.names.each_ref().map(|name| self.now_ms < name.turns.urgent_until_ms.max(name.aftermath_ms));
         for peer in &mut self.peers {
             peer.machine().is_urgent = is_urgent;
-            peer.machine().is_unlimited = self.now_ms < self.unlimited_until_ms;
-            peer.observe();
-            peer.step(&latest, &self.definition, self.now_ms, &mut self.rng);
+            peer.observe(self.database.holds.get(&peer.id).copied().unwrap_or_default());
+            peer.step(&latest, &self.definition, &self.published, self.now_ms, &mut self.rng);
         }
     }
 
@@ -318,16 +365,29 @@ impl World {
     pub(crate) fn is_blocked(&self, peer: &Peer, index: usize) -> bool {
         let machine = peer.machine();
         let Some(report) = machine.report(index) else { return false };
-        let wait = self.hosts[0].roster.machines().get(&peer.id).and_then(|known| known.wait(NAMES[index].key()));
+        let wait = self.hosts[0].roster.machines().get(&peer.id).and_then(|known| known.wait(KEYS[index]));
         report.awaited.is_some()
             || (report.claim.need == Need::Wanted && wait.is_some_and(|it| it.reason >= WaitReason::Failed))
+    }
+
+    /// Real hosts learn from the shared roster that a forgotten machine has returned. These have none, so it reaches both or
+    /// neither.
+    fn share_returns(&mut self) {
+        let absent = self
+            .peers
+            .iter_mut()
+            .filter(|it| it.was_forgotten && !self.hosts[0].roster.machines().contains_key(&it.id));
+        for Peer { connections, .. } in absent {
+            let until_ms = connections[0].down_until_ms.max(connections[1].down_until_ms);
+            connections.iter_mut().for_each(|connection| connection.down_until_ms = until_ms);
+        }
     }
 
     fn step_host(&mut self, number: usize) {
         let now_ms = self.now_ms;
         let host = &mut self.hosts[number];
         if host.has_stopped {
-            host.restart();
+            host.restart(&self.peers);
         }
         for name in &self.database.names {
             let Some(latest) = name.versions.last() else { continue };

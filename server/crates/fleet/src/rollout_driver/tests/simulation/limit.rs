@@ -1,0 +1,89 @@
+//! Judges the promise about `max-parallel` from outside: by the machines that serve, and by who took the others out.
+
+use std::collections::BTreeSet;
+
+use grapevine_control::rollout::services::Pace;
+use grapevine_control::wire::policy::Policy;
+
+use super::definition::KEY;
+use super::host::zone;
+use super::world::{AFTERMATH_MS, World};
+
+/// What the load balancer and the operator have seen of the machine's latest change.
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    /// Set if the machine was serving when Grapevine drained it, and has not served, been held or been forgotten since.
+    pub(crate) taken_out_ms: Option<u64>,
+    /// Whether a command or a connection has failed since the change began.
+    pub(crate) has_failed: bool,
+    /// The limit under which it began. `None` with `--now`, or if the machine knew of no policy.
+    pub(crate) pace: Option<Pace>,
+    /// Tells a revert or retry from the next change.
+    pub(crate) slot: Option<u64>,
+}
+
+/// The limits that have applied to a machine, each with the last time. A grant can outlast its policy.
+#[derive(Debug, Default)]
+pub(crate) struct Paces(Vec<(Option<Pace>, u64)>);
+
+impl Paces {
+    fn note(&mut self, pace: Option<Pace>, now_ms: u64) {
+        self.0.retain(|(known, at_ms)| *known != pace && now_ms < at_ms + AFTERMATH_MS);
+        self.0.push((pace, now_ms));
+    }
+
+    pub(crate) fn loosest(&self) -> Option<Pace> {
+        self.0.iter().map(|(pace, _)| *pace).reduce(|one, other| Some(looser(one?, other?)))?
+    }
+}
+
+fn looser(one: Pace, other: Pace) -> Pace {
+    Pace {
+        parallel: one.parallel.max(other.parallel),
+        failures: one.failures.max(other.failures),
+        is_by_zone: one.is_by_zone && other.is_by_zone,
+        ..one
+    }
+}
+
+/// Returns the limit on the service. A rollout keeps the policy with which it began, but obeys those of the other names.
+fn current_pace(world: &World, declared: Option<&Policy>) -> Option<Pace> {
+    let names = &world.database.names[..=KEY];
+    let pace = |policy| Pace::of(policy, world.peers.len());
+    let of_name = |index: usize| names[index].policy.as_ref().or(declared).map(pace);
+    let of_rollout = |index: usize| {
+        let own = pace(&names[index].rollout.as_ref().filter(|it| it.is_open())?.policy);
+        Some((0..KEY).filter(|other| *other != index).filter_map(of_name).fold(own, Pace::strictest))
+    };
+    Some((0..=KEY).filter_map(of_rollout).fold((0..KEY).filter_map(of_name).reduce(Pace::strictest)?, looser))
+}
+
+/// Asserts that Grapevine keeps no more machines out than `max-parallel`, plus `max-failures` failed ones. Returns whether it
+/// keeps as many out as `max-parallel` allows.
+pub(crate) fn check(world: &World) -> bool {
+    let mut out = Vec::new();
+    let mut paces = Vec::new();
+    for peer in &world.peers {
+        let mut machine = peer.machine();
+        if let Some(definition) = &peer.definition {
+            machine.paces.note(current_pace(world, definition.policy.as_ref()), world.now_ms);
+        }
+        if machine.account.taken_out_ms.is_some() && machine.is_serving() {
+            machine.account.taken_out_ms = None;
+        }
+        if let Account { taken_out_ms: Some(since_ms), pace: Some(pace), has_failed, .. } = machine.account {
+            out.push((peer.id, since_ms, has_failed));
+            paces.push(pace);
+        }
+    }
+
+    let Some(Pace { parallel, failures, is_by_zone, .. }) = paces.into_iter().reduce(looser) else { return false };
+    if out.iter().any(|(_, since_ms, _)| *since_ms == world.now_ms) {
+        let failed = out.iter().filter(|(.., has_failed)| *has_failed).count();
+        assert!(out.len() <= parallel + failures.min(failed), "out of service at {}: {out:?}", world.now_ms);
+        let counted = out.iter().filter(|(.., has_failed)| failures == 0 || !has_failed);
+        let zones: BTreeSet<_> = counted.map(|(id, ..)| zone(*id)).collect();
+        assert!(zones.len() <= 1 || !is_by_zone, "out of service at {} in {zones:?}: {out:?}", world.now_ms);
+    }
+    out.len() >= parallel
+}
