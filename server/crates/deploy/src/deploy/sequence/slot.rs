@@ -233,8 +233,8 @@ impl<H: Host> Sequence<H> {
         }
 
         // Up to Grapevine 0.5.0, a server answers for one name, and marks a halted one with the endless delay. Grapevine
-        // 0.4.0 has no turn for a name without its own policy. Neither paces a removal, whose turn they would keep until its
-        // deadline, because the machine no longer reports the name.
+        // 0.4.0 has no turn for a name without its own policy. Their own peers remove a service without a turn, so this one
+        // does too.
         let is_removal = self.members.iter().all(|it| it.target.removal == Some(Removal::Stopped));
         let is_granted = |Member { seen: Wanted { orders, .. }, state, .. }: &Member<H>| {
             let is_waived = (is_removal || state.turn_delay_ms.is_none())

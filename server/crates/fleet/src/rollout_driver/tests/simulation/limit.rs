@@ -9,7 +9,7 @@ use super::definition::KEY;
 use super::host::zone;
 use super::world::{AFTERMATH_MS, World};
 
-/// What the load balancer and the operator have seen of the machine's latest change.
+/// The judge's record of a machine's latest change.
 #[derive(Debug, Default)]
 pub(crate) struct Account {
     /// Set if the machine was serving when Grapevine drained it, and has not served, been held or been forgotten since.

@@ -218,7 +218,7 @@ impl Views {
         let runs = |peer: &Peer| {
             let is_blocked = world.is_blocked(peer, index);
             let machine = peer.machine();
-            let live = peer.status[&index].live.first().filter(|_| has_failed(peer) || is_blocked);
+            let live = if has_failed(peer) || is_blocked { peer.status[&index].live.first() } else { None };
             machine.version(index).or(live.map(|live| live.version))
         };
         for version in world.peers.iter().filter(|peer| !is_on_candidate(peer)).filter_map(runs) {
