@@ -182,7 +182,7 @@ impl Views {
             [delivery.done, delivery.counts.failed].map(|count| count as usize),
             [working, failed],
             "it works on {:?}: {delivery:#?}",
-            Vec::from_iter(world.peers.iter().filter(works).map(|peer| peer.id.0[0]))
+            world.peers.iter().filter(works).map(|peer| peer.id.0[0]).collect::<Vec<_>>()
         );
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));

@@ -379,7 +379,9 @@ impl World {
             .filter(|it| it.was_forgotten && !self.hosts[0].roster.machines().contains_key(&it.id));
         for Peer { connections, .. } in absent {
             let until_ms = connections[0].down_until_ms.max(connections[1].down_until_ms);
-            connections.iter_mut().for_each(|connection| connection.down_until_ms = until_ms);
+            for connection in connections {
+                connection.down_until_ms = until_ms;
+            }
         }
     }
 
