@@ -222,10 +222,14 @@ impl<H: Host> Sequence<H> {
     pub(super) fn grant(&self, id: Id) -> Option<Grant> {
         let Member { participation, seen, .. } = &self[id];
         let used = participation.last_attempt.saturating_sub(participation.setback.is_some().into());
+        // Suppose that a trial fails and returns its slot, and the name then moves. The new path still sees that grant.
+        let has_spent_it = |twin: &Participation| {
+            twin.rollout() == participation.rollout() && matches!(twin.progress(), Some(Progress::Failed(_)))
+        };
         // The server withdraws the grant of a name whose former path is leaving the rollout.
         let can_try = self[id].offer().is_some()
             && self.missing(id).is_empty()
-            && self.twins(id).all(|it| self[it].is_bystander());
+            && self.twins(id).all(|it| self[it].is_bystander() && !has_spent_it(&self[it].participation));
         if can_try { seen.participant.grant(participation.rollout(), used, self.round_ms) } else { None }
     }
 

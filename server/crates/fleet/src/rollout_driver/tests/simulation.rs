@@ -422,3 +422,9 @@ fn return_to_the_path_of_an_unaccepted_release_reloads_the_service() {
 fn interrupted_change_does_not_halt_its_own_completion() {
     replay(3648);
 }
+
+#[test]
+fn name_that_moves_after_a_failed_trial_does_not_reuse_its_grant() {
+    replay(4344);
+    replay(8681);
+}
