@@ -160,6 +160,10 @@ impl Shop {
     /// Begins a rollback, and returns the position of the machine that is then stuck in its health check.
     async fn stall_rollback(&self, timeout: &str) -> usize {
         self.define(&["site"], |table| table.replace("'5s'", timeout), 0);
+        self.begin_slow_rollback().await
+    }
+
+    async fn begin_slow_rollback(&self) -> usize {
         self.workspace.write("slow", "");
         self.workspace.run("rollback site --to 1");
         eventually("a machine is starting", async || self.workspace.path("waiting").exists()).await;
@@ -320,6 +324,29 @@ async fn dead_holder_blocks_a_rollback_and_a_push_until_it_is_forgotten() {
 
     shop.workspace.run(&format!("machines forget {name}"));
     shop.workspace.run("status site --wait 1m");
+}
+
+#[tokio::test]
+async fn holder_that_restarts_with_one_unreadable_state_still_counts() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+    shop.push("env", "one", 0);
+    shop.define(&["site", "env"], |table| table.replace("'5s'", "'2m'"), 0);
+    shop.take_reloads();
+    let first = shop.begin_slow_rollback().await;
+
+    let name = MACHINES[first];
+    let state = format!("{name}/.site.releases/state.json");
+    shop.peers[first].kill();
+    let intact = shop.workspace.read(&state);
+    shop.workspace.write(&state, "{");
+    shop.peers[first].restart();
+    shop.wait_for_status(&format!("blocked by a failed change on {name}")).await;
+
+    shop.workspace.write(&state, intact);
+    shop.remove("slow");
+    shop.wait_for_status("3 of 3").await;
+    shop.assert_fewest_serving(2);
 }
 
 #[tokio::test]

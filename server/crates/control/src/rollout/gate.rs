@@ -284,16 +284,18 @@ impl<'a> Gate<'a> {
             let spread = self.spreads.get(&service.declared, name.name, change, pool.pace.failures);
             let obstacle = if has_rejected { &spread.damage } else { &spread.obstacle };
             // A machine does not block its own next attempt.
-            let obstacle = obstacle.clone().filter(|wait| wait.machines != [seen.name.as_str()]);
+            let obstacle =
+                obstacle.clone().filter(|wait| wait.machines != [seen.name.as_str()] && !may_recover(service, name));
             if obstacle.as_ref().is_some_and(|wait| wait.reason == WaitReason::Halted) {
                 halt = obstacle;
                 continue;
             }
             // It must not wait for unhealthy machines that are halted.
             let is_first = spread.obstacle.is_some() || service.names.iter().any(|it| view.is_failing(id, it.name));
-            let unhealthy = if is_first { None } else { spread.unhealthy.clone() };
+            let (unhealthy, ahead) = if is_first { None } else { spread.unhealthy.clone() }.unzip();
+            let of_ahead = ahead.and_then(|ahead| self.findings.turns.get(&name.name)?.get(&ahead).cloned());
             // The gravest reason has the remedy.
-            obstacle.max(unhealthy).max(pool.admit(view, id, seen).err()).map_or(Ok(()), Err)?;
+            obstacle.max(unhealthy).max(of_ahead).max(pool.admit(view, id, seen).err()).map_or(Ok(()), Err)?;
 
             // An older peer does not report which change it has made, so only its version can be proven.
             if spread.proof == Proof::None && (seen.keeps_slots || change.cause == Cause::Version) {
@@ -443,6 +445,15 @@ impl<'a> Gate<'a> {
             }
         }
     }
+}
+
+/// Returns whether a service has failed since a change, and asks to repeat that or to change another name. No halt applies to it.
+///
+/// Suppose that web-1 has taken only the fix of the code, and web-2 only that of the settings. Both fail after their soaks,
+/// and each would halt the fix that the other lacks.
+fn may_recover(service: &ServiceReport, asked: &NameReport) -> bool {
+    let mut changes = service.names.iter().filter_map(|it| Some((it.name, it.made?)));
+    changes.any(|(name, made)| made.proof == Proof::Failed && (name != asked.name || asked.wants == Some(made.change)))
 }
 
 fn services_of(seen: &Seen, name: NameKey) -> impl Iterator<Item = &ServiceReport> {

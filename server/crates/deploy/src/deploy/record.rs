@@ -42,7 +42,7 @@ impl Report {
             policy: if self.is_one_run { None } else { policy.and_then(|policy| serde_json::to_string(policy).ok()) },
             presence: match removal {
                 Some(_) if !self.is_bystander => Presence::Leaving,
-                None if is_incomplete => Presence::Incomplete,
+                Some(_) | None if is_incomplete => Presence::Incomplete,
                 Some(_) | None => Presence::Serving,
             },
             after: after.iter().map(QualifiedName::key).take(MAX_ITEMS).collect(),

@@ -146,8 +146,8 @@ impl<H: Host> Sequence<H> {
         let name = |id| Name {
             want: self.want(id),
             duty: self.duty(id),
-            current: self[id].current().map_or(0, digest::identity),
-            base: self[id].base().map_or(0, digest::identity),
+            current: self[id].identity(self[id].current()),
+            base: self[id].identity(self[id].base()),
             rejected: self[id].state.rejected_revisions.clone(),
             is_changing: self.is_changing(id),
             is_table: self[id].target.service.is_none(),
@@ -235,7 +235,8 @@ impl<H: Host> Sequence<H> {
     fn missing(&self, id: Id) -> Vec<QualifiedName> {
         // A name that is added during that start does not undo it.
         let is_under_way = || self.family(id).any(|it| self.is_changing(it) && self[it].is_in_use());
-        if self[id].target.service.is_none() || self.has_started(id) || is_under_way() {
+        let defined = self.twins(id).find(|twin| self[*twin].target.removal.is_none()).unwrap_or(id);
+        if self[defined].target.service.is_none() || self.has_started(id) || is_under_way() {
             return Vec::new();
         }
         let others = self.family(id).filter(|other| *other != id).map(|other| &self[other]);

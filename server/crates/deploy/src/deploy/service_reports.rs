@@ -28,19 +28,18 @@ impl ServiceReports {
     /// `deployments` has those that have not ended. While any `is_starting`, it may be about to inherit a slot.
     pub fn review(&mut self, mut deployments: BTreeMap<usize, NameKey>, is_starting: impl Fn(usize) -> bool) {
         let present: Vec<_> = deployments.keys().copied().collect();
-        for index in self.reports.keys().flatten() {
-            deployments.remove(index);
+        let mut unread = Vec::new();
+        for (indices, report) in &self.reports {
+            unread
+                .extend(indices.iter().filter_map(|index| deployments.remove(index)).filter(|name| !report.has(*name)));
         }
         if !deployments.keys().copied().any(is_starting) {
             self.reports.retain(|indices, _| indices.iter().any(|index| present.binary_search(index).is_ok()));
         }
 
+        unread.extend(deployments.into_values());
         let services = self.reports.values().cloned().collect();
-        self.combined = Arc::new(SlotReport {
-            serial: self.combined.serial + 1,
-            services,
-            unread: deployments.into_values().collect(),
-        });
+        self.combined = Arc::new(SlotReport { serial: self.combined.serial + 1, services, unread });
     }
 
     /// Raises the serial to at least `serial`. Returns whether it was lower.

@@ -27,8 +27,8 @@ pub(super) struct Spread {
     pub(super) obstacle: Option<Arc<Wait>>,
     /// The same, without counting the machines that have rejected it.
     pub(super) damage: Option<Arc<Wait>>,
-    /// Why no healthy one may.
-    pub(super) unhealthy: Option<Arc<Wait>>,
+    /// Why no healthy one may, with the first machine that they wait for.
+    pub(super) unhealthy: Option<(Arc<Wait>, PeerId)>,
     /// Whether it has reached every online machine.
     pub(super) is_complete: bool,
 }
@@ -100,7 +100,8 @@ impl Spread {
         };
         let obstacle = halt(&|it| it.is_broken_by(change) || it.has_rejected(change));
         let damage = halt(&|it| it.is_broken_by(change));
-        let unhealthy = beyond(0, WaitReason::Unhealthy, &|it| it.goes_first(change));
+        let first = all.iter().find(|it| it.goes_first(change)).map(|it| *it.id);
+        let unhealthy = beyond(0, WaitReason::Unhealthy, &|it| it.goes_first(change)).zip(first);
 
         let is_redefining =
             |seen: &Seen| seen.contact == Contact::Online && !seen.is_held && seen.definitions != Definitions::Current;

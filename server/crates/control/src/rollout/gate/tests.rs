@@ -432,3 +432,29 @@ fn failed_configuration_halts_turns_but_not_the_trial_of_a_fix() {
     fleet.step();
     assert_eq!(fleet.trying(), [1]);
 }
+
+#[test]
+fn machines_that_each_lack_the_fix_of_the_other_do_not_halt_each_other() {
+    let mut fleet = Fleet::new(1, 0);
+    let failed = Some(Made { change: ROLLBACK, proof: Proof::Failed });
+    fleet.service(2).names[CODE].made = failed;
+    fleet.service(3).names[ENV].made = failed;
+    fleet.ask(&[1, 2], ENV, ROLLBACK);
+    fleet.ask(&[1, 3], CODE, ROLLBACK);
+
+    assert_eq!(fleet.step(), [2]);
+    assert_eq!([fleet.reason(1), fleet.reason(3)], [WaitReason::Halted, WaitReason::Limit]);
+}
+
+#[test]
+fn machines_whose_reloads_have_failed_retry_one_at_a_time() {
+    let mut fleet = Fleet::new(1, 0);
+    let change = Change { cause: Cause::Restart, ..ROLLBACK };
+    for machine in [2, 3] {
+        fleet.service(machine).names[CODE].made = Some(Made { change, proof: Proof::Failed });
+    }
+    fleet.ask(&[1, 2, 3], CODE, change);
+
+    assert_eq!(fleet.step(), [2]);
+    assert_eq!([fleet.reason(1), fleet.reason(3)], [WaitReason::Halted, WaitReason::Limit]);
+}

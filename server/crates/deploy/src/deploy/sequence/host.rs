@@ -263,7 +263,7 @@ pub struct Outcome {
     pub update: Arc<FileUpdate>,
     /// The value of [`Wanted::pushes`] when it began.
     pub pushes: u64,
-    /// `None` while a release that had succeeded is being repaired.
+    /// `None` while a release that had succeeded is being repaired, or waits for its first start.
     pub result: Option<Result<(), String>>,
 }
 

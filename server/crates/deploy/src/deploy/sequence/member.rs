@@ -9,12 +9,13 @@ use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::status::NameKey;
 use tracing::{info, warn};
 
+use crate::deploy::sequence::digest::identity;
 use crate::deploy::sequence::health::CheckId;
 use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::planner::Duty;
 use crate::deploy::sequence::trial::Participation;
 use crate::deploy::sequence::version::{Pursuit, Retry};
-use crate::deploy::target::Target;
+use crate::deploy::target::{Removal, Target};
 
 #[derive(Debug)]
 pub struct Member<H: Host> {
@@ -207,6 +208,11 @@ impl<H: Host> Member<H> {
     pub(super) fn base(&self) -> Option<&Release> {
         let DeploymentState { live, pending, .. } = &self.state.releases;
         live.as_ref().or(self.state.trial.as_ref().and(pending.as_ref()))
+    }
+
+    /// Returns a release's part in the digest of a revision. A former path has none, or its end would lift all rejections.
+    pub(super) fn identity(&self, release: Option<&Release>) -> u64 {
+        if self.target.removal == Some(Removal::Moved) { 0 } else { release.map_or(0, identity) }
     }
 
     pub(super) fn linked(&self) -> Option<&Release> {

@@ -211,7 +211,11 @@ impl Situation {
     /// Returns whether a name belongs to the unfinished change. After a failure, so do the versions that it had left out.
     fn is_in_hand(&self, name: &Name) -> bool {
         let must_revert = |name: &Name| name.duty == Some(Duty::Revert);
-        name.is_changing || must_revert(name) || (name.has_failed() && self.names.iter().any(must_revert))
+        // The server has admitted it as a failed holder, and may have given its slot to the next machine.
+        let has_recovered = name.comes_from(Origin::Admission) && !self.is_starting;
+        (name.is_changing && !has_recovered)
+            || must_revert(name)
+            || (name.has_failed() && self.names.iter().any(must_revert))
     }
 
     /// A failed holder may take anything, because any name may have the fix.

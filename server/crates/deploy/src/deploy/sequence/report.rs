@@ -32,9 +32,10 @@ impl<H: Host> Member<H> {
 impl<H: Host> Sequence<H> {
     /// The service comes first, so that a server knows of a trial's slot before it sees the trial end.
     pub(super) fn publish(&self) {
-        // A state that cannot be read may have a slot.
-        if self.members.iter().any(|member| matches!(member.life, Life::Running | Life::Ended)) {
-            self[Id(0)].host.report_service(self.report_service());
+        // A state that cannot be read may have a slot, which the servers keep while its name is left out.
+        let read: Vec<_> = self.ids().filter(|id| matches!(self[*id].life, Life::Running | Life::Ended)).collect();
+        if !read.is_empty() {
+            self[Id(0)].host.report_service(self.report_service(&read));
         }
         let budget_ms = self.budget_ms();
         self.ids().for_each(|id| self[id].host.report(self.report(id, budget_ms)));
@@ -59,7 +60,7 @@ impl<H: Host> Sequence<H> {
         after
     }
 
-    fn report_service(&self) -> ServiceReport {
+    fn report_service(&self, read: &[Id]) -> ServiceReport {
         let name = |id: Id| {
             let member = &self[id];
             // A single run vouches for nothing, because its service may never start.
@@ -68,7 +69,7 @@ impl<H: Host> Sequence<H> {
                 name: member.key,
                 live: if is_witness { member.state.releases.live.as_ref().map(|live| live.version) } else { None },
                 wants: self.asked(id).map(|(_, change)| change),
-                after: self.prerequisites(id).into_iter().map(|id| id.0).collect(),
+                after: self.prerequisites(id).iter().filter_map(|id| read.iter().position(|it| it == id)).collect(),
                 is_changing: self.is_changing(id),
                 made: if member.is_active() { member.state.made } else { None },
                 rejected: member.halting_version(),
@@ -81,7 +82,7 @@ impl<H: Host> Sequence<H> {
 
         ServiceReport {
             declared: declared.into_iter().map(str::to_owned).collect(),
-            names: self.ids().map(name).collect(),
+            names: read.iter().copied().map(name).collect(),
             slot: self.state.slot.or(saved).map(|slot| slot.number),
             request: self.request.as_ref().map(|_| self.number),
             is_retry: self.ids().any(|id| self.asked(id).is_some() && has_failed(id)),
@@ -104,7 +105,10 @@ impl<H: Host> Sequence<H> {
         {
             trial.progress = Progress::Trying { attempt };
         }
-        let is_soaking = member.unproven().is_some() && !member.state.must_reload && member.recovery.problem.is_none();
+        let is_soaking = member.unproven().is_some()
+            && !member.state.must_reload
+            && member.recovery.problem.is_none()
+            && health <= Health::Unknown;
         let is_waiting = self.asked(id).is_none() && member.activity == Activity::Idle;
         let awaited = if is_waiting { self.awaited(id).first().cloned() } else { None };
 
@@ -212,6 +216,12 @@ impl<H: Host> Sequence<H> {
             }
             Some(_) => true,
             None if !self.missing(id).is_empty() => member.linked().is_some_and(has_content),
+            // Being linked was a success only while the service could not start.
+            None if !member.has_run() && self.asked(id).is_some() => return outcome(None),
+            // A check that has never passed reverts nothing, but the soak cannot end either.
+            None if member.is_on_probation() => {
+                return self[member.check].health.reason().and_then(|reason| outcome(Some(Err(reason.to_owned()))));
+            }
             // A success is reported together with a health result that is at least as new.
             None => {
                 member.linked() == live

@@ -98,7 +98,12 @@ impl<H: Host> Sequence<H> {
         let is_legacy = self.members.iter().all(|member| member.state.service.is_none());
         let is_one_run = self.is_one_run;
         let mark = self.members.iter().map(|member| member.state.hold).max().unwrap_or_default();
+        // A name that is added again remembers a pass from before its removal, which says nothing about a failing service.
+        let continued = self.members.iter().filter(|it| it.life == Life::Redefined && it.is_in_use());
+        let is_failing = continued.map(|it| it.state.passed_check.is_none()).min() == Some(true);
+
         for &id in new {
+            self[id].state.passed_check.take_if(|_| is_failing);
             self[id].take_up(is_one_run);
             self[id].life = Life::Running;
             self.recall_trial(id);

@@ -6,7 +6,6 @@ use grapevine_control::wire::deploy_state::{FailedTrial, Phase, Rejection, Servi
 use grapevine_control::wire::slot::Proof;
 use shared::wire::deployment::{DeploymentState, Release};
 
-use crate::deploy::sequence::digest::identity;
 use crate::deploy::sequence::health::CheckId;
 use crate::deploy::sequence::host::{Fault, Host, Task};
 use crate::deploy::sequence::planner::{Duty, Found};
@@ -74,7 +73,8 @@ impl<H: Host> Sequence<H> {
         }
         for id in self[check].members.clone() {
             self[id].note_result(false);
-            if is_news && self[id].unproven().is_some() && !self[id].is_on_probation() {
+            let is_first_release = self[id].unproven().is_some() && !self[id].is_on_probation();
+            if is_news && is_first_release && !self[id].state.must_reload {
                 self.retry_duty(id, fault.message.clone());
             }
         }
@@ -114,7 +114,7 @@ impl<H: Host> Sequence<H> {
     /// Records that the current release of `id` has failed in the current revision.
     pub(super) fn reject(&mut self, id: Id, message: &str) {
         let Some(Release { file, version, content, .. }) = self[id].current().cloned() else { return };
-        let digest = self.members.iter().filter_map(Member::current).map(identity).fold(0, u64::wrapping_add);
+        let digest = self.members.iter().map(|it| it.identity(it.current())).fold(0, u64::wrapping_add);
         let may_halt = self.is_paced() || self[id].target.source == Source::ConfigFrom;
         let has_left_out = self.ids().any(|it| it != id && self.want(it).is_some_and(|want| want.has_failed));
         let may_retry = has_left_out && self.is_changing(id);

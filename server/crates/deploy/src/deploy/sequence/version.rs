@@ -17,7 +17,7 @@ use shared::ids::{ContentHash, Version};
 use shared::wire::deployment::Release;
 use tracing::{info, warn};
 
-use crate::deploy::sequence::digest::{fingerprint, identify, identity};
+use crate::deploy::sequence::digest::{fingerprint, identify};
 use crate::deploy::sequence::host::{Goal, Host, Task, Wanted};
 use crate::deploy::sequence::planner::{Duty, Origin, Unpacking, Want};
 use crate::deploy::sequence::trial::headline;
@@ -185,7 +185,7 @@ impl<H: Host> Sequence<H> {
         if member.state.rejected_revisions.is_empty()
             && let Some(goal) = member.seen.version.as_ref().filter(|goal| member.rejection(goal).is_some())
         {
-            let others = self.ids().filter(|it| *it != id).filter_map(|it| self[it].current()).map(identity);
+            let others = self.ids().filter(|it| *it != id).map(|it| self[it].identity(self[it].current()));
             let digest = others.fold(identify(goal.content, member.target.deployment.attributes), u64::wrapping_add);
             self[id].state.rejected_revisions.push(digest);
         }
@@ -319,7 +319,9 @@ impl<H: Host> Sequence<H> {
         if !member.is_usable() || self.round_ms < member.recovery.due_ms {
             return None;
         }
-        if member.target.removal == Some(Removal::Stopped) {
+        // A start ends only with a pass or a revert, and a removal waits for that end.
+        let has_failed_to_start = self.is_starting && member.leaving == Some(Duty::Revert);
+        if member.target.removal == Some(Removal::Stopped) && !has_failed_to_start {
             return (self.family(id).next() == Some(id)).then_some(Duty::Stop);
         }
         let current = member.current()?;

@@ -3,9 +3,11 @@
 //! `GRAPEVINE_SEEDS=FIRST..END` chooses the seeds, and `GRAPEVINE_TRACE=1` prints every step.
 //! The simulated disks check the promises about data themselves.
 
+mod account;
 mod database;
 mod definition;
 mod disk;
+mod handle;
 mod host;
 mod limit;
 mod machine;
@@ -26,9 +28,9 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::definition::{FLEET, KEY, SETTINGS};
 use self::machine::{Faults, Flaw, OldRule};
-use self::peer::Peer;
+use self::peer::{Peer, TICK_MS};
 use self::views::{CANDIDATE_PASS_MS, Views};
-use self::world::{TICK_MS, World};
+use self::world::World;
 
 const FAULTS_MS: u64 = 240_000;
 /// Longer than a fault, or than a health check that hangs twice.
@@ -427,4 +429,49 @@ fn interrupted_change_does_not_halt_its_own_completion() {
 fn name_that_moves_after_a_failed_trial_does_not_reuse_its_grant() {
     replay(4344);
     replay(8681);
+}
+
+#[test]
+fn recovered_holder_does_not_drain_beside_its_successor() {
+    replay(5127);
+}
+
+#[test]
+fn end_of_a_move_lifts_no_rejection() {
+    replay(11117);
+}
+
+#[test]
+fn service_that_is_removed_while_it_fails_to_start_returns_its_slot() {
+    replay(8479);
+}
+
+#[test]
+fn soak_whose_new_check_fails_gets_a_result() {
+    replay(8949);
+}
+
+#[test]
+fn wait_for_an_unhealthy_machine_names_what_blocks_that_one() {
+    replay(4150);
+}
+
+#[test]
+fn name_that_moves_before_the_first_start_takes_a_fix() {
+    replay(6527);
+}
+
+#[test]
+fn name_that_returns_to_a_failing_service_does_not_fail_its_configuration() {
+    replay(8640);
+}
+
+#[test]
+fn failed_check_does_not_count_against_a_release_that_was_only_linked() {
+    replay(6726);
+}
+
+#[test]
+fn version_that_awaits_its_first_start_is_not_recorded_as_live() {
+    replay(4050);
 }

@@ -194,6 +194,8 @@ fn failed_holder_can_be_removed_or_redefined() {
 #[test]
 fn machine_that_has_recovered_declines_a_trial_without_a_slot() {
     assert_eq!(plan(&serving().offered(CODE, Origin::Admission)), Next::Decline(CODE));
+    let soaking = serving().changing(CODE, Phase::Serving, Found::Ready);
+    assert_eq!(plan(&soaking.offered(CODE, Origin::Admission)), Next::Decline(CODE));
 }
 
 #[test]

@@ -1,31 +1,23 @@
-//! A simulated machine with its service, which is the host of a real sequence.
+//! A simulated machine with its service.
 
-use std::future::{pending, poll_fn};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::{Arc, LazyLock};
-use std::task::Poll;
 
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{State, TrialStep};
-use grapevine_control::wire::slot::{Outage, ServiceReport};
-use grapevine_control::wire::trial::{Failure, Progress};
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
 use grapevine_deploy::deploy::ordering::{Adoption, View};
-use grapevine_deploy::deploy::sequence::host::{Fault, Fit, Goal, Host, Link, Repair, Report, Task, Wanted};
+use grapevine_deploy::deploy::sequence::host::{Report, Task, Wanted};
 use grapevine_deploy::deploy::service_reports::ServiceReports;
 use grapevine_deploy::deploy::target::Target;
-use grapevine_deploy::hook::Step;
-use grapevine_tree::unpack::inventory::Drift;
-use grapevine_tree::unpack::links::Sharer;
-use parking_lot::Mutex;
 use shared::ids::{ContentHash, Version};
 use shared::rng::Rng;
 use shared::wire::deployment::Release;
 
-use super::definition::{BROKEN_MODE, CODE, FLEET, KEYS, SETTINGS, TIMEOUT_MS, has_wrong_check, index_of};
+use super::account::{Account, Paces};
+use super::definition::{BROKEN_MODE, CODE, FLEET, KEYS, SETTINGS, index_of};
 use super::disk::Disk;
-use super::limit::{Account, Paces};
 
 pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
 
@@ -120,9 +112,9 @@ pub(crate) struct Machine {
     pub(crate) dies_in: Option<u64>,
     /// Until when the service fails whatever it runs, and whether its health check hangs meanwhile.
     pub(crate) illness: (u64, bool),
-    passed_ms: u64,
+    pub(crate) passed_ms: u64,
     /// How long that health check took. The next one is overdue only after twice this time.
-    check_took_ms: u64,
+    pub(crate) check_took_ms: u64,
     /// For each name, a candidate that has failed here, and has not been pushed since.
     pub(crate) rejected: [Option<ContentHash>; 4],
     pub(crate) pushed_ms: u64,
@@ -141,11 +133,13 @@ pub(crate) struct Machine {
     /// Whether it has been held or forgotten, and cannot have learnt that in time.
     pub(crate) is_unaware: bool,
     pub(crate) services: ServiceReports,
-    /// The latest reload, start of the peer or end of a hold.
+    /// When each hold mark first arrived.
+    pub(crate) marks: BTreeMap<HoldMark, u64>,
+    /// The latest reload or start of a sequence.
     pub(crate) interrupted_ms: u64,
     has_crashed: bool,
-    last_claim: u64,
-    rng: Rng,
+    pub(crate) last_claim: u64,
+    pub(crate) rng: Rng,
     pub(crate) disk: Disk,
     /// Where the service looks for each name.
     paths: [Option<PathBuf>; 4],
@@ -181,6 +175,7 @@ impl Machine {
             paces: Paces::default(),
             is_unaware: false,
             services: ServiceReports::default(),
+            marks: BTreeMap::new(),
             interrupted_ms: 0,
             has_crashed: false,
             offline_ms: 0,
@@ -206,7 +201,7 @@ impl Machine {
     }
 
     /// The fleet configuration's built-in health check. Returns `None` while it waits for the service.
-    fn judge_configuration(&mut self, is_on_probation: bool) -> Option<bool> {
+    pub(crate) fn judge_configuration(&mut self, is_on_probation: bool) -> Option<bool> {
         let changed = self.slots.iter().filter(|slot| slot.is_changed || self.wanted[CODE].is_outdated);
         let adoptions: Vec<_> = changed.map(|slot| self.view(slot).adoption()).collect();
         let is_open = adoptions.iter().any(|it| matches!(it, Adoption::Applying | Adoption::Downloading));
@@ -349,7 +344,7 @@ impl Machine {
         self.services.overtake(serial);
     }
 
-    fn undrain(&mut self, target: &Target) -> bool {
+    pub(crate) fn undrain(&mut self, target: &Target) -> bool {
         if self.now_ms < self.faults.undrain_ms {
             return target.ready.is_some();
         }
@@ -360,8 +355,8 @@ impl Machine {
         true
     }
 
-    /// Fails now and then, but only for a service that is ill.
-    fn drain(&mut self) -> bool {
+    /// Begins the judge's record of a change, at its first command. That is `reload` if the machine is still drained.
+    fn open_account(&mut self) {
         let is_urgent = |slot: &Slot| {
             self.is_urgent[index_of(&slot.target)]
                 && slot.report.as_ref().is_some_and(|it| it.activity != Activity::Idle)
@@ -379,6 +374,11 @@ impl Machine {
             self.account =
                 Account { pace, slot, has_failed: self.offline_ms + GRANT_MS > self.now_ms, taken_out_ms: None };
         }
+    }
+
+    /// Fails now and then, but only for a service that is ill.
+    pub(crate) fn drain(&mut self) -> bool {
+        self.open_account();
         if self.is_serving() && !self.is_unaware {
             self.account.taken_out_ms = Some(self.now_ms);
         }
@@ -387,7 +387,7 @@ impl Machine {
     }
 
     /// Fails now and then, but only for a service that is ill.
-    fn stop(&mut self) -> bool {
+    pub(crate) fn stop(&mut self) -> bool {
         assert!(self.is_drained || self.health() != Some(true), "stopped without a drain");
         if self.now_ms < self.illness.0 && self.rng.chance(1, 2) {
             return false;
@@ -399,10 +399,11 @@ impl Machine {
         true
     }
 
-    fn reload(&mut self, target: &Target, release: &Release) -> bool {
+    pub(crate) fn reload(&mut self, target: &Target, release: &Release) -> bool {
         let path = &target.deployment.path;
         assert_eq!(self.disk.place(path).link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
         assert!(self.is_drained || self.health() != Some(true), "reloaded without a drain");
+        self.open_account();
         self.reloads += 1;
         self.interrupted_ms = self.now_ms;
         // The service prefers a name's new path to its former one.
@@ -435,7 +436,7 @@ impl Machine {
         }
     }
 
-    fn perform(&mut self, target: &Target, task: Task<String>) {
+    pub(crate) fn perform(&mut self, target: &Target, task: Task<String>) {
         self.trace(|| format!("{:?} {task:?}", target.deployment.path));
         let was_trying = self
             .disk
@@ -465,7 +466,9 @@ impl Machine {
             }
             Task::Save(state) if was_trying => {
                 let soaked = state.trial.as_ref().filter(|it| it.step != TrialStep::Trying).and_then(|it| it.soak);
-                let end_ms = soaked.map_or(0, |soak| self.interrupted_ms + soak.duration_ms);
+                // A hold that arrives during this save comes after the soak.
+                let start_ms = self.interrupted_ms.max(self.marks.get(&state.hold).copied().unwrap_or(0));
+                let end_ms = soaked.map_or(0, |soak| start_ms + soak.duration_ms);
                 assert!(self.now_ms >= end_ms, "the soak was cut short");
             }
             _ => {}
@@ -478,197 +481,5 @@ impl Machine {
         if self.paths[index_of(target)].as_ref() != Some(&target.deployment.path) {
             self.disk.place(&target.deployment.path).former = None;
         }
-    }
-}
-
-/// One deployment's access to the machine.
-#[derive(Debug, Clone)]
-pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Arc<Target>);
-
-impl Handle {
-    /// Takes up to `longest_ms`, and never completes if the peer dies here.
-    async fn step(&self, longest_ms: u64) {
-        let until_ms = {
-            let mut machine = self.0.lock();
-            machine.steps_in_tick += 1;
-            assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
-            machine.dies_in = machine.dies_in.map(|steps| steps.saturating_sub(1));
-            let pause_ms = if machine.rng.chance(1, 2) { 0 } else { machine.rng.below(longest_ms + 1) };
-            (machine.dies_in != Some(0)).then_some(machine.now_ms + pause_ms)
-        };
-        let Some(until_ms) = until_ms else { return pending().await };
-        poll_fn(|_| if self.now_ms() >= until_ms { Poll::Ready(()) } else { Poll::Pending }).await;
-    }
-
-    async fn run_built_in(&self, step: Step) -> bool {
-        if step == Step::Check {
-            self.0.lock().slots.iter_mut().for_each(|slot| slot.is_changed = false);
-        }
-        let Report { activity, runs, .. } = self.0.lock().report(FLEET).cloned().unwrap_or_default();
-        let is_on_probation = activity == Activity::Activating || runs.is_some_and(|runs| runs.rollout.is_some());
-        if step != Step::Health || !(is_on_probation || activity == Activity::Reverting) {
-            return true;
-        }
-        poll_fn(|_| self.0.lock().judge_configuration(is_on_probation).map_or(Poll::Pending, Poll::Ready)).await
-    }
-
-    async fn check_health(&self) -> bool {
-        let started_ms = self.now_ms();
-        let deadline_ms = started_ms + TIMEOUT_MS;
-        let poll = |_: &mut std::task::Context<'_>| {
-            let mut machine = self.0.lock();
-            let is_wrong = has_wrong_check(&self.1) || machine.now_ms < machine.faults.check_ms;
-            let result = if is_wrong { Some(false) } else { machine.health() };
-            let result = result.or((machine.now_ms >= deadline_ms).then_some(false));
-            if result == Some(true) {
-                // The checks of converted tables run one after another, and are timed together.
-                let earlier_ms = if machine.passed_ms == started_ms { machine.check_took_ms } else { 0 };
-                machine.passed_ms = machine.now_ms;
-                machine.check_took_ms = earlier_ms + machine.now_ms - started_ms;
-            }
-            result.map_or(Poll::Pending, Poll::Ready)
-        };
-        poll_fn(poll).await
-    }
-}
-
-impl Host for Handle {
-    type Unpacked = String;
-
-    fn now_ms(&self) -> u64 {
-        self.0.lock().now_ms
-    }
-
-    fn wanted(&self) -> Wanted {
-        self.0.lock().wanted[index_of(&self.1)].clone()
-    }
-
-    async fn changed(&self, revision: u64, until_ms: u64) {
-        let name = index_of(&self.1);
-        let is_over = |machine: &Machine| machine.wanted[name].revision != revision || machine.now_ms >= until_ms;
-        poll_fn(|_| if is_over(&self.0.lock()) { Poll::Ready(()) } else { Poll::Pending }).await;
-        let mut machine = self.0.lock();
-        machine.steps_in_tick += 1;
-        assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
-    }
-
-    fn next_claim(&self) -> u64 {
-        let mut machine = self.0.lock();
-        machine.last_claim += 1;
-        machine.last_claim
-    }
-
-    fn report(&self, report: Report) {
-        let machine = &mut *self.0.lock();
-        let mut slots = machine.slots.iter_mut().chain(&mut machine.configuration);
-        let slot = slots.find(|slot| Arc::ptr_eq(&slot.target, &self.1)).unwrap();
-        if slot.report.as_ref() == Some(&report) {
-            return;
-        }
-        let before = slot.report.replace(report.clone()).unwrap_or_default();
-        machine.trace(|| format!("{:?} {report:?}", self.1.deployment.path));
-        let trial = report.trial.as_ref().filter(|_| report.trial != before.trial).map(|trial| &trial.progress);
-        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
-            // A rejection belongs to the content and the definition together, and a former path has another definition.
-            && self.1.removal.is_none()
- && report.fit != Fit::OtherAttributes
-            && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
-        {
-            machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
-        }
-        machine.order();
-    }
-
-    fn report_service(&self, mut report: ServiceReport) {
-        let mut machine = self.0.lock();
-        if machine.old_rule == Some(OldRule::FailureReturnsTheSlot) && report.outage == Some(Outage::Failed) {
-            report.slot = None;
-            report.outage = None;
-        }
-        if machine.services.set(vec![usize::from(index_of(&self.1) == FLEET)], report.clone()) {
-            machine.trace(|| format!("{report:?}"));
-            machine.review_services();
-        }
-    }
-
-    async fn observe(&self) -> Link {
-        self.step(0).await;
-        self.0.lock().disk.place(&self.1.deployment.path).link.clone().map_or(Link::Missing, Link::To)
-    }
-
-    async fn load(&self) -> Result<State, String> {
-        Ok(self.0.lock().disk.place(&self.1.deployment.path).state.clone())
-    }
-
-    async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
-        self.step(1500).await;
-        let mut machine = self.0.lock();
-        let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
-        let release = Release {
-            dir: dir.clone(),
-            is_directory: true,
-            file: goal.update.file.clone(),
-            version: goal.update.version,
-            content: goal.content,
-            publisher: None,
-            attributes: self.1.deployment.attributes,
-        };
-        machine.disk.unpack(&self.1.deployment.path, release.clone());
-        Ok((release, dir))
-    }
-
-    async fn revive(&self, _goal: &Goal, release: &Release) -> Option<String> {
-        self.step(200).await;
-        let mut machine = self.0.lock();
-        let is_intact = machine.disk.is_revivable(&self.1, &release.dir) && machine.rng.chance(4, 5);
-        is_intact.then(|| release.dir.clone())
-    }
-
-    async fn repair(&self, _sharer: Sharer) -> Repair {
-        Repair { has_new_data: false, result: Ok(()) }
-    }
-
-    async fn is_stale(&self, _unpacked: &String) -> bool {
-        self.0.lock().rng.chance(1, 10)
-    }
-
-    async fn drift(&self, _live: &Release, _goal: Option<&Goal>) -> Result<Option<Drift>, String> {
-        self.step(200).await;
-        Ok(None)
-    }
-
-    async fn perform(&self, task: Task<String>) -> Result<(), String> {
-        self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
-        self.0.lock().perform(&self.1, task);
-        Ok(())
-    }
-
-    async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
-        let mut command = pin!(async {
-            self.step(if step == Step::Check { 600 } else { 0 }).await;
-            let has_passed = match step {
-                step if index_of(&self.1) == FLEET => self.run_built_in(step).await,
-                Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
-                Step::Drain => self.0.lock().drain(),
-                Step::Undrain => self.0.lock().undrain(&self.1),
-                Step::Ready => self.0.lock().is_serving(),
-                Step::Reload => self.0.lock().reload(&self.1, release),
-                Step::Stop => self.0.lock().stop(),
-                Step::Health => self.check_health().await,
-            };
-            self.step(if step == Step::Reload { 600 } else { 0 }).await;
-            has_passed
-        });
-        let mut cancel = pin!(cancel);
-        let poll = |context: &mut std::task::Context<'_>| match command.as_mut().poll(context) {
-            Poll::Pending => cancel.as_mut().poll(context).map(|()| false),
-            ready @ Poll::Ready(_) => ready,
-        };
-        let is_refused = self.0.lock().old_rule == Some(OldRule::FailedCheckNeedsNoSlot);
-        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed"), is_refused };
-        let has_passed = poll_fn(poll).await;
-        self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
-        self.0.lock().account.has_failed |= !has_passed;
-        has_passed.then_some(()).ok_or_else(fault)
     }
 }

@@ -28,10 +28,11 @@ use shared::wire::update::FileUpdate;
 use tokio::sync::mpsc;
 
 use super::definition::{CODE, Definition, FLEET, KEYS, NAMES, index_of};
-use super::machine::{Flaw, Handle, Machine, Slot};
-use super::world::TICK_MS;
+use super::handle::Handle;
+use super::machine::{Flaw, Machine, Slot};
 use crate::roster::reports::Ticket;
 
+pub(crate) const TICK_MS: u64 = 200;
 pub(crate) const MAX_DELAY_MS: u64 = 1500;
 /// A machine has most of them, and a confidential name needs one.
 pub(crate) const LABELS: [&str; 4] = ["a=1", "b=1", "c=1", "d=1"];
@@ -388,9 +389,8 @@ impl Peer {
                 && let Some((_, request)) = connection.requests.pop_front()
             {
                 machine.trace(|| format!("receives {request:?}"));
-                if matches!(request, ToMachine::Hold(mark) if mark > machine.wanted[CODE].orders.hold.max(machine.hold()))
-                {
-                    machine.interrupted_ms = now_ms;
+                if let ToMachine::Hold(mark) = request {
+                    machine.marks.entry(mark).or_insert(now_ms);
                 }
                 let named = match &request {
                     ToMachine::Offer(offer) | ToMachine::Admission(offer) => of_file(&offer.candidate.update.file),

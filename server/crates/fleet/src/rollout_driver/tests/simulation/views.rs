@@ -187,10 +187,12 @@ impl Views {
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));
         let states = self.states.iter().filter(|((of, _), _)| *of == index);
+        let is_on_candidate =
+            |peer: &&Peer| peer.status[&index].record.as_ref().is_some_and(|it| it.candidate().is_some());
         // A machine that waits to leave a failed candidate has failed, whatever becomes of the version.
         let has_failed_trial = |peer: &&Peer| {
             let trial = self.rollouts[index].as_ref().and_then(|rollout| rollout.trials.get(&peer.id));
-            trial.is_some_and(|it| it.failure().is_some() && it.may_run_candidate())
+            trial.is_some_and(|it| it.failure().is_some()) && is_on_candidate(peer)
         };
         let shown = states.filter(|(_, (_, release))| *release == ReleaseState::Failed).count();
         assert_eq!(
@@ -205,12 +207,11 @@ impl Views {
         // The version has been live on a machine that waits with a change of its definition.
         let redefined = world.peers.iter().filter(is_waiting).filter(|it| it.machine().version(index) == Some(latest));
         // A machine whose revert is blocked keeps the result that the version had before its trial.
-        let is_on_candidate =
-            |peer: &&Peer| peer.status[&index].record.as_ref().is_some_and(|it| it.candidate().is_some());
         let stranded = world.peers.iter().filter(is_on_candidate).count();
         assert!(
             (working..=working + redefined.count() + stranded).contains(&(live as usize)),
-            "the history of {index}"
+            "the history of {index} has {outcome:?}, but {working} work: {:?}",
+            world.peers.iter().map(|it| (it.status[&index].result, is_waiting(&it), works(&it))).collect::<Vec<_>>()
         );
         assert!(failed.abs_diff(recorded as usize) <= stranded && offline == 0, "the history of {index}: {outcome:?}");
         let mut running: BTreeMap<Version, u32> = BTreeMap::new();

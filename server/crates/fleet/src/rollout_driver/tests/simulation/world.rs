@@ -8,16 +8,14 @@ use grapevine_control::wire::wait::WaitReason;
 use shared::ids::ContentHash;
 use shared::rng::Rng;
 
+use super::account::AFTERMATH_MS;
 use super::database::Database;
 use super::definition::{CODE, Definition, FLEET, KEY, KEYS, SETTINGS};
 use super::host::{Host, send_requests};
 use super::machine::{Flaw, IS_TRACED};
 use super::name::Name;
-use super::peer::{EVERY_LABEL, LABELS, Peer};
+use super::peer::{EVERY_LABEL, LABELS, Peer, TICK_MS};
 
-pub(crate) const TICK_MS: u64 = 200;
-/// Longer than any change that an earlier rule has allowed.
-pub(crate) const AFTERMATH_MS: u64 = 60_000;
 const MAX_PEERS: u8 = 7;
 
 pub(crate) struct World {

@@ -1,0 +1,213 @@
+//! Lets a real sequence run on a simulated machine. Each step takes a random time, and the peer may die in it.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use grapevine_control::wire::deploy_report::Activity;
+use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::slot::{Outage, ServiceReport};
+use grapevine_control::wire::trial::{Failure, Progress};
+use grapevine_deploy::deploy::sequence::host::{Fault, Fit, Goal, Host, Link, Repair, Report, Task, Wanted};
+use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::hook::Step;
+use grapevine_tree::unpack::inventory::Drift;
+use grapevine_tree::unpack::links::Sharer;
+use parking_lot::Mutex;
+use shared::wire::deployment::Release;
+
+use super::definition::{FLEET, TIMEOUT_MS, has_wrong_check, index_of};
+use super::machine::{Flaw, Machine, OldRule};
+
+/// One deployment's access to the machine.
+#[derive(Debug, Clone)]
+pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Arc<Target>);
+
+impl Handle {
+    /// Takes up to `longest_ms`, and never completes if the peer dies here.
+    async fn step(&self, longest_ms: u64) {
+        let until_ms = {
+            let mut machine = self.0.lock();
+            machine.steps_in_tick += 1;
+            assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
+            machine.dies_in = machine.dies_in.map(|steps| steps.saturating_sub(1));
+            let pause_ms = if machine.rng.chance(1, 2) { 0 } else { machine.rng.below(longest_ms + 1) };
+            (machine.dies_in != Some(0)).then_some(machine.now_ms + pause_ms)
+        };
+        let Some(until_ms) = until_ms else { return pending().await };
+        poll_fn(|_| if self.now_ms() >= until_ms { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    async fn run_built_in(&self, step: Step) -> bool {
+        if step == Step::Check {
+            self.0.lock().slots.iter_mut().for_each(|slot| slot.is_changed = false);
+        }
+        let Report { activity, runs, .. } = self.0.lock().report(FLEET).cloned().unwrap_or_default();
+        let is_on_probation = activity == Activity::Activating || runs.is_some_and(|runs| runs.rollout.is_some());
+        if step != Step::Health || !(is_on_probation || activity == Activity::Reverting) {
+            return true;
+        }
+        poll_fn(|_| self.0.lock().judge_configuration(is_on_probation).map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    async fn check_health(&self) -> bool {
+        let started_ms = self.now_ms();
+        let deadline_ms = started_ms + TIMEOUT_MS;
+        let poll = |_: &mut std::task::Context<'_>| {
+            let mut machine = self.0.lock();
+            let is_wrong = has_wrong_check(&self.1) || machine.now_ms < machine.faults.check_ms;
+            let result = if is_wrong { Some(false) } else { machine.health() };
+            let result = result.or((machine.now_ms >= deadline_ms).then_some(false));
+            if result == Some(true) {
+                // The checks of converted tables run one after another, and are timed together.
+                let earlier_ms = if machine.passed_ms == started_ms { machine.check_took_ms } else { 0 };
+                machine.passed_ms = machine.now_ms;
+                machine.check_took_ms = earlier_ms + machine.now_ms - started_ms;
+            }
+            result.map_or(Poll::Pending, Poll::Ready)
+        };
+        poll_fn(poll).await
+    }
+}
+
+impl Host for Handle {
+    type Unpacked = String;
+
+    fn now_ms(&self) -> u64 {
+        self.0.lock().now_ms
+    }
+
+    fn wanted(&self) -> Wanted {
+        self.0.lock().wanted[index_of(&self.1)].clone()
+    }
+
+    async fn changed(&self, revision: u64, until_ms: u64) {
+        let name = index_of(&self.1);
+        let is_over = |machine: &Machine| machine.wanted[name].revision != revision || machine.now_ms >= until_ms;
+        poll_fn(|_| if is_over(&self.0.lock()) { Poll::Ready(()) } else { Poll::Pending }).await;
+        let mut machine = self.0.lock();
+        machine.steps_in_tick += 1;
+        assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
+    }
+
+    fn next_claim(&self) -> u64 {
+        let mut machine = self.0.lock();
+        machine.last_claim += 1;
+        machine.last_claim
+    }
+
+    fn report(&self, report: Report) {
+        let machine = &mut *self.0.lock();
+        let mut slots = machine.slots.iter_mut().chain(&mut machine.configuration);
+        let slot = slots.find(|slot| Arc::ptr_eq(&slot.target, &self.1)).unwrap();
+        if slot.report.as_ref() == Some(&report) {
+            return;
+        }
+        let before = slot.report.replace(report.clone()).unwrap_or_default();
+        machine.trace(|| format!("{:?} {report:?}", self.1.deployment.path));
+        let trial = report.trial.as_ref().filter(|_| report.trial != before.trial).map(|trial| &trial.progress);
+        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
+            // A rejection belongs to the content and the definition together, and a former path has another definition.
+            && self.1.removal.is_none()
+            && report.fit != Fit::OtherAttributes
+            && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
+        {
+            machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
+        }
+        machine.order();
+    }
+
+    fn report_service(&self, mut report: ServiceReport) {
+        let mut machine = self.0.lock();
+        if machine.old_rule == Some(OldRule::FailureReturnsTheSlot) && report.outage == Some(Outage::Failed) {
+            report.slot = None;
+            report.outage = None;
+        }
+        if machine.services.set(vec![usize::from(index_of(&self.1) == FLEET)], report.clone()) {
+            machine.trace(|| format!("{report:?}"));
+            machine.review_services();
+        }
+    }
+
+    async fn observe(&self) -> Link {
+        self.step(0).await;
+        self.0.lock().disk.place(&self.1.deployment.path).link.clone().map_or(Link::Missing, Link::To)
+    }
+
+    async fn load(&self) -> Result<State, String> {
+        Ok(self.0.lock().disk.place(&self.1.deployment.path).state.clone())
+    }
+
+    async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
+        self.step(1500).await;
+        let mut machine = self.0.lock();
+        let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
+        let release = Release {
+            dir: dir.clone(),
+            is_directory: true,
+            file: goal.update.file.clone(),
+            version: goal.update.version,
+            content: goal.content,
+            publisher: None,
+            attributes: self.1.deployment.attributes,
+        };
+        machine.disk.unpack(&self.1.deployment.path, release.clone());
+        Ok((release, dir))
+    }
+
+    async fn revive(&self, _goal: &Goal, release: &Release) -> Option<String> {
+        self.step(200).await;
+        let mut machine = self.0.lock();
+        let is_intact = machine.disk.is_revivable(&self.1, &release.dir) && machine.rng.chance(4, 5);
+        is_intact.then(|| release.dir.clone())
+    }
+
+    async fn repair(&self, _sharer: Sharer) -> Repair {
+        Repair { has_new_data: false, result: Ok(()) }
+    }
+
+    async fn is_stale(&self, _unpacked: &String) -> bool {
+        self.0.lock().rng.chance(1, 10)
+    }
+
+    async fn drift(&self, _live: &Release, _goal: Option<&Goal>) -> Result<Option<Drift>, String> {
+        self.step(200).await;
+        Ok(None)
+    }
+
+    async fn perform(&self, task: Task<String>) -> Result<(), String> {
+        self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
+        self.0.lock().perform(&self.1, task);
+        Ok(())
+    }
+
+    async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
+        let mut command = pin!(async {
+            self.step(if step == Step::Check { 600 } else { 0 }).await;
+            let has_passed = match step {
+                step if index_of(&self.1) == FLEET => self.run_built_in(step).await,
+                Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
+                Step::Drain => self.0.lock().drain(),
+                Step::Undrain => self.0.lock().undrain(&self.1),
+                Step::Ready => self.0.lock().is_serving(),
+                Step::Reload => self.0.lock().reload(&self.1, release),
+                Step::Stop => self.0.lock().stop(),
+                Step::Health => self.check_health().await,
+            };
+            self.step(if step == Step::Reload { 600 } else { 0 }).await;
+            has_passed
+        });
+        let mut cancel = pin!(cancel);
+        let poll = |context: &mut std::task::Context<'_>| match command.as_mut().poll(context) {
+            Poll::Pending => cancel.as_mut().poll(context).map(|()| false),
+            ready @ Poll::Ready(_) => ready,
+        };
+        let is_refused = self.0.lock().old_rule == Some(OldRule::FailedCheckNeedsNoSlot);
+        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed"), is_refused };
+        let has_passed = poll_fn(poll).await;
+        self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
+        self.0.lock().account.has_failed |= !has_passed;
+        has_passed.then_some(()).ok_or_else(fault)
+    }
+}
