@@ -106,6 +106,10 @@ mixed_service() {
     expect_push settings 0
     expect_service "$other" two two
     expect_reloads first first second second third third
+    if [ "$1" = old ]; then
+        grep -q 'the server is too old' push-code.log || die "push did not warn about the old server"
+        grep -q 'the server is too old' client.log || die "status did not warn about the old server"
+    fi
 
     start_push "$other" settings broken
     expect_push settings 1

@@ -148,10 +148,10 @@ impl Witness<'_> {
         self.has_made(change) && self.name.made.is_some_and(|made| made.proof == Proof::Failed)
     }
 
-    /// A machine that asks to finish an interrupted change cannot pass before it gets that turn.
+    /// A machine that asks to finish an interrupted change of the name, at any path, cannot pass before it gets that turn.
     fn is_in_doubt(&self, change: Change) -> bool {
         self.has_made(change)
-            && self.name.wants != Some(change)
+            && !self.service.names.iter().any(|it| it.name == self.name.name && it.wants.is_some())
             && self.condition != Condition::Passing
             && !self.is_busy()
             && self.seen.contact != Contact::Stopped

@@ -24,7 +24,11 @@ impl<H: Host> Sequence<H> {
         let check = self[id].check;
         self[check].doubt();
         self.commit().await;
-        if let Some((member, release)) = family.iter().find_map(|id| Some((&self[*id], self[*id].linked()?))) {
+
+        // The service may still run a release that has been unlinked.
+        let members = || family.iter().map(|id| &self[*id]);
+        let unlinked = members().find_map(|it| Some((it, it.current().or(it.state.releases.previous.as_ref())?)));
+        if let Some((member, release)) = members().find_map(|it| Some((it, it.linked()?))).or(unlinked) {
             member.host.run(Step::Stop, release, pending()).await.map_err(|fault| fault.message)?;
         }
 

@@ -14,7 +14,6 @@ use crate::deploy::sequence::health::{Check, CheckId};
 use crate::deploy::sequence::host::{Host, Wanted};
 use crate::deploy::sequence::planner::{Answer, Duty, Found, Move, Permit, Standing, Wait};
 use crate::deploy::sequence::{Id, Member, Sequence};
-use crate::deploy::target::Removal;
 
 /// How long a machine that no server counts waits for a turn, before its own delay begins.
 pub(super) const PATIENCE_MS: u64 = 60_000;
@@ -235,7 +234,7 @@ impl<H: Host> Sequence<H> {
         // Up to Grapevine 0.5.0, a server answers for one name, and marks a halted one with the endless delay. Grapevine
         // 0.4.0 has no turn for a name without its own policy. Their own peers remove a service without a turn, so this one
         // does too.
-        let is_removal = self.members.iter().all(|it| it.target.removal == Some(Removal::Stopped));
+        let is_removal = asked().any(|part| part.duty == Some(Duty::Stop));
         let is_granted = |Member { seen: Wanted { orders, .. }, state, .. }: &Member<H>| {
             let is_waived = (is_removal || state.turn_delay_ms.is_none())
                 && orders.heard_ms > request.asked_ms

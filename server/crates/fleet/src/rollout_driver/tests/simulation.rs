@@ -475,3 +475,13 @@ fn failed_check_does_not_count_against_a_release_that_was_only_linked() {
 fn version_that_awaits_its_first_start_is_not_recorded_as_live() {
     replay(4050);
 }
+
+#[test]
+fn service_whose_first_releases_were_unlinked_is_stopped_before_its_removal() {
+    replay(1059);
+}
+
+#[test]
+fn interrupted_move_does_not_keep_other_machines_from_reverting() {
+    replay(1918);
+}
