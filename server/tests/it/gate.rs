@@ -449,7 +449,9 @@ pub(crate) async fn limit_holds_while_a_host_is_killed(first: &mut Fleet, second
     let survivor = Workspace::new(second);
     let status = || Outcome::from(survivor.command("status site").output().unwrap()).stdout;
     let refusal = format!("a change is in progress on {holder}");
-    eventually("the other host refuses both requests", async || status().matches(&refusal).count() == 2).await;
+    // Machines with the same reason share a row.
+    let refuses_both = |row: &str| row.contains(&refusal) && MACHINES.iter().all(|name| row.contains(name));
+    eventually("the other host refuses both requests", async || status().lines().any(refuses_both)).await;
     shop.remove("slow");
     survivor.run("status site --wait 1m");
     shop.assert_fewest_serving(2);

@@ -292,8 +292,11 @@ impl Deployer {
         // After another push, another attempt follows at once.
         let is_news = |it: &Outcome| before.as_ref() != Some(it) && it.pushes >= candidates.wanted(index).pushes;
         let Some(Outcome { update, result, .. }) = report.outcome.filter(is_news) else { return };
-        let Some(result) = result else { return self.results.publish_retry(&update, true) };
-        self.publish_result(candidates.finish(index, &update, result));
+        let is_withdrawn = result.is_none();
+        match candidates.finish(index, &update, result) {
+            None if is_withdrawn => self.results.publish_retry(&update, true),
+            combined => self.publish_result(combined),
+        }
     }
 
     /// Passes on the report of the service that has the deployment `index`.

@@ -189,6 +189,17 @@ impl View {
         self.configurations.contains(&name) && seen.report.services.iter().any(has_failed)
     }
 
+    /// Returns whether a service has been failing since a change, and asks to repeat that or to change another name.
+    ///
+    /// Suppose that web-1 has taken only the fix of the code, and web-2 only that of the settings. Both fail after their soaks,
+    /// and neither must halt the fix that the other lacks.
+    fn may_recover(&self, id: &PeerId, service: &ServiceReport, asked: &NameReport) -> bool {
+        let mut changes =
+            service.names.iter().filter(|it| self.is_failing(id, it.name)).filter_map(|it| Some((it.name, it.made?)));
+        changes
+            .any(|(name, made)| made.proof == Proof::Failed && (name != asked.name || asked.wants == Some(made.change)))
+    }
+
     fn wait<'a>(&self, reason: WaitReason, machines: impl IntoIterator<Item = &'a PeerId>) -> Arc<Wait> {
         let name = |id: &PeerId| self.machines.get(id).map_or_else(|| id.short(), |seen| seen.name.clone());
         let machines: BTreeSet<_> = machines.into_iter().take(MAX_ITEMS).map(name).collect();
@@ -284,8 +295,9 @@ impl<'a> Gate<'a> {
             let spread = self.spreads.get(&service.declared, name.name, change, pool.pace.failures);
             let obstacle = if has_rejected { &spread.damage } else { &spread.obstacle };
             // A machine does not block its own next attempt.
-            let obstacle =
-                obstacle.clone().filter(|wait| wait.machines != [seen.name.as_str()] && !may_recover(service, name));
+            let obstacle = obstacle
+                .clone()
+                .filter(|wait| wait.machines != [seen.name.as_str()] && !view.may_recover(id, service, name));
             if obstacle.as_ref().is_some_and(|wait| wait.reason == WaitReason::Halted) {
                 halt = obstacle;
                 continue;
@@ -445,15 +457,6 @@ impl<'a> Gate<'a> {
             }
         }
     }
-}
-
-/// Returns whether a service has failed since a change, and asks to repeat that or to change another name. No halt applies to it.
-///
-/// Suppose that web-1 has taken only the fix of the code, and web-2 only that of the settings. Both fail after their soaks,
-/// and each would halt the fix that the other lacks.
-fn may_recover(service: &ServiceReport, asked: &NameReport) -> bool {
-    let mut changes = service.names.iter().filter_map(|it| Some((it.name, it.made?)));
-    changes.any(|(name, made)| made.proof == Proof::Failed && (name != asked.name || asked.wants == Some(made.change)))
 }
 
 fn services_of(seen: &Seen, name: NameKey) -> impl Iterator<Item = &ServiceReport> {

@@ -412,15 +412,15 @@ impl Candidates {
         self.names.iter().filter(|(_, named)| named.is_listed && named.files.is_empty()).map(|(name, _)| name.clone())
     }
 
-    /// Records a deployment's result. Returns the result of all deployments of that name, once it is known.
+    /// Records or withdraws a deployment's result. Returns the result of all deployments of that name, once it is known.
     pub(super) fn finish(
         &mut self,
         index: usize,
         update: &Arc<FileUpdate>,
-        result: Result<(), String>,
+        result: Option<Result<(), String>>,
     ) -> Option<Outcome> {
         let named = self.names.get_mut(self.deployments.get(&index)?)?;
-        named.outcomes.insert(index, Some((Arc::clone(update), result)));
+        named.outcomes.insert(index, result.map(|result| (Arc::clone(update), result)));
         named.result(update)
     }
 
@@ -528,12 +528,24 @@ mod tests {
         let mut candidates = candidates(2);
         let update = store(&mut candidates, "a", "app");
         let failure = || Err("check".to_owned());
-        let mut finish = |index, result| candidates.finish(index, &update, result).map(|(_, result)| result);
+        let mut finish = |index, result| candidates.finish(index, &update, Some(result)).map(|(_, result)| result);
         assert_eq!(finish(0, Ok(())), None);
         assert_eq!(finish(1, failure()), Some(failure()));
         assert_eq!(finish(0, Ok(())), Some(failure()));
         assert_eq!(finish(1, Ok(())), Some(Ok(())));
         assert_eq!(finish(1, failure()), Some(failure()));
         assert_eq!(candidates.add_ending(1, &"ci/app".parse().unwrap()), Some((update, Ok(()))));
+    }
+
+    #[test]
+    fn withdrawn_result_hides_no_failure_and_completes_no_success() {
+        let mut candidates = candidates(2);
+        let update = store(&mut candidates, "a", "app");
+        let failure = || Some(Err("check".to_owned()));
+        let mut finish = |index, result| candidates.finish(index, &update, result).map(|(_, result)| result);
+        finish(0, Some(Ok(())));
+        finish(1, failure());
+        assert_eq!(finish(0, None), failure());
+        assert_eq!(finish(1, Some(Ok(()))), None);
     }
 }

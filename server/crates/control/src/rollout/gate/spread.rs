@@ -150,8 +150,9 @@ impl Witness<'_> {
 
     /// A machine that asks to finish an interrupted change of the name, at any path, cannot pass before it gets that turn.
     fn is_in_doubt(&self, change: Change) -> bool {
+        let is_asking = self.service.names.iter().any(|it| it.name == self.name.name && it.wants.is_some());
         self.has_made(change)
-            && !self.service.names.iter().any(|it| it.name == self.name.name && it.wants.is_some())
+            && !(is_asking && self.seen.contact == Contact::Online)
             && self.condition != Condition::Passing
             && !self.is_busy()
             && self.seen.contact != Contact::Stopped

@@ -441,9 +441,11 @@ fn machines_that_each_lack_the_fix_of_the_other_do_not_halt_each_other() {
     fleet.service(3).names[ENV].made = failed;
     fleet.ask(&[1, 2], ENV, ROLLBACK);
     fleet.ask(&[1, 3], CODE, ROLLBACK);
+    assert_eq!(fleet.step(), NOBODY, "a machine that passes again stays halted");
 
+    fleet.observation(2).condition = Condition::Failing;
     assert_eq!(fleet.step(), [2]);
-    assert_eq!([fleet.reason(1), fleet.reason(3)], [WaitReason::Halted, WaitReason::Limit]);
+    assert_eq!(fleet.reason(1), WaitReason::Halted);
 }
 
 #[test]
@@ -452,6 +454,7 @@ fn machines_whose_reloads_have_failed_retry_one_at_a_time() {
     let change = Change { cause: Cause::Restart, ..ROLLBACK };
     for machine in [2, 3] {
         fleet.service(machine).names[CODE].made = Some(Made { change, proof: Proof::Failed });
+        fleet.observation(machine).condition = Condition::Failing;
     }
     fleet.ask(&[1, 2, 3], CODE, change);
 

@@ -233,7 +233,10 @@ impl<H: Host> Member<H> {
 
     /// Returns the release that its commands run in.
     pub(super) fn workplace(&self) -> Option<&Release> {
-        self.linked().or(self.current()).or(self.prepared.as_ref().map(|it| &it.release)).or(self.discarded.as_ref())
+        // A service that is to be stopped may still run a release that has been unlinked.
+        let is_stopping = self.target.removal == Some(Removal::Stopped);
+        let unlinked = if is_stopping { &self.state.releases.previous } else { &self.discarded };
+        self.linked().or(self.current()).or(self.prepared.as_ref().map(|it| &it.release)).or(unlinked.as_ref())
     }
 
     pub(super) fn log_live(&self, release: &Release) {

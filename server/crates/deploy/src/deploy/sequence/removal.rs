@@ -25,10 +25,8 @@ impl<H: Host> Sequence<H> {
         self[check].doubt();
         self.commit().await;
 
-        // The service may still run a release that has been unlinked.
-        let members = || family.iter().map(|id| &self[*id]);
-        let unlinked = members().find_map(|it| Some((it, it.current().or(it.state.releases.previous.as_ref())?)));
-        if let Some((member, release)) = members().find_map(|it| Some((it, it.linked()?))).or(unlinked) {
+        let places = family.iter().filter_map(|id| Some((&self[*id], self[*id].workplace()?)));
+        if let Some((member, release)) = places.min_by_key(|(member, _)| member.linked().is_none()) {
             member.host.run(Step::Stop, release, pending()).await.map_err(|fault| fault.message)?;
         }
 

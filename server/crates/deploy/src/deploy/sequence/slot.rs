@@ -168,7 +168,7 @@ impl<H: Host> Sequence<H> {
             return Standing::Exempt(Permit::NoPolicy);
         }
         // A removed service whose names were never published has nothing to stop, and no server would answer for it.
-        if self.members.iter().all(|it| it.target.removal.is_some() && it.current().is_none()) {
+        if self.members.iter().all(|it| it.target.removal.is_some() && it.workplace().is_none()) {
             return Standing::Exempt(Permit::New);
         }
         if !self.may_be_new() {

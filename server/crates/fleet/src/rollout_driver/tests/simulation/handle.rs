@@ -79,7 +79,15 @@ impl Host for Handle {
     }
 
     fn wanted(&self) -> Wanted {
-        self.0.lock().wanted[index_of(&self.1)].clone()
+        let machine = &mut *self.0.lock();
+        let name = index_of(&self.1);
+        let wanted = machine.wanted[name].clone();
+        if name != FLEET
+            && let Some(arrived_ms) = machine.marks.get(&wanted.orders.hold)
+        {
+            machine.interrupted_ms = machine.interrupted_ms.max(*arrived_ms);
+        }
+        wanted
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {

@@ -135,7 +135,7 @@ pub(crate) struct Machine {
     pub(crate) services: ServiceReports,
     /// When each hold mark first arrived.
     pub(crate) marks: BTreeMap<HoldMark, u64>,
-    /// The latest reload or start of a sequence.
+    /// The latest reload, start of a sequence, or arrival of a hold mark that the sequence has read.
     pub(crate) interrupted_ms: u64,
     has_crashed: bool,
     pub(crate) last_claim: u64,
@@ -466,9 +466,7 @@ impl Machine {
             }
             Task::Save(state) if was_trying => {
                 let soaked = state.trial.as_ref().filter(|it| it.step != TrialStep::Trying).and_then(|it| it.soak);
-                // A hold that arrives during this save comes after the soak.
-                let start_ms = self.interrupted_ms.max(self.marks.get(&state.hold).copied().unwrap_or(0));
-                let end_ms = soaked.map_or(0, |soak| start_ms + soak.duration_ms);
+                let end_ms = soaked.map_or(0, |soak| self.interrupted_ms + soak.duration_ms);
                 assert!(self.now_ms >= end_ms, "the soak was cut short");
             }
             _ => {}
