@@ -155,6 +155,25 @@ async fn wrong_mode_fails_the_configuration_but_not_its_correction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn path_that_cannot_be_shared_fails_the_configuration() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let _web = Operator::machine(&fleet, "web-1", &[]).await;
+    let path = operator.workspace.path("web-1/shop");
+    let table = format!("[[peer.deploy]]\nname = 'alice/shop'\npath = {path:?}\n");
+    operator.workspace.write("fleet/shop.toml", &table);
+    operator.push_configuration(0);
+    operator.push("shop", "one", " --wait 1m", 0);
+
+    operator.workspace.write("web-1/.shop.shared/uploads/photo", "old");
+    operator.workspace.write("web-1/shop/uploads/photo", "new");
+    operator.workspace.write("fleet/shop.toml", table + "shared = ['uploads']");
+    let report = operator.push_configuration(1);
+    assert!(report.contains("alice/shop fails now: failed to share"), "{report}");
+    assert_eq!(operator.workspace.read("web-1/shop/uploads/photo"), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn configuration_waits_for_the_first_reload_that_it_causes() {
     let fleet = Fleet::cluster(0, &[]);
     let operator = Operator::new(&fleet);

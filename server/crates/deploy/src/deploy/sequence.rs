@@ -46,6 +46,8 @@ pub struct Sequence<H: Host> {
     number: u64,
     /// Whether the service has been drained or reloaded, and is neither back nor out of time.
     is_starting: bool,
+    /// Whether the live releases have been compared with this definition, which a fleet configuration waits for.
+    has_looked: bool,
     /// When the current soak began.
     well_since_ms: Option<u64>,
     /// When the current round began. Whatever was due by then has been considered.
@@ -84,6 +86,7 @@ impl<H: Host> Sequence<H> {
             state: ServiceState::default(),
             request: None,
             is_starting: false,
+            has_looked: false,
             well_since_ms: None,
             round_ms: 0,
             save_failure: None,
@@ -140,6 +143,7 @@ impl<H: Host> Sequence<H> {
             }
             self.review_offer(id);
         }
+        self.has_looked = true;
     }
 
     fn situation(&self) -> Situation {

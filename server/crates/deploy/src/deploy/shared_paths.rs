@@ -319,7 +319,7 @@ fn destination(link: &Path) -> io::Result<PathBuf> {
 }
 
 fn conflict(stored: &Path) -> io::Error {
-    let message = format!("{} exists too; merge the data into it, and delete this path", stored.display());
+    let message = format!("{} exists too; merge the data into it, and delete the release's copy", stored.display());
     io::Error::new(ErrorKind::AlreadyExists, message)
 }
 

@@ -251,6 +251,7 @@ impl<H: Host> Sequence<H> {
         let member = &self[id];
         let working = member.state.trial.as_ref().map(|trial| &trial.release).or(member.state.releases.live.as_ref());
         match working {
+            _ if !self.has_looked => Fit::Unknown,
             Some(_) if member.has_other_name() || self.is_moving(id) => Fit::Inherited,
             Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
             Some(_) => Fit::OtherAttributes,
