@@ -67,7 +67,7 @@ run_scenarios() {
         publish_and_deploy new "$NEW" "$OLD"
         publish_and_deploy old "$OLD" "$NEW"
         upgrade_with_deployment
-        if ! has_services; then service_under_an_old_server; fi
+        service_under_an_old_server
     fi
     if has_policies; then
         mixed_rollouts new "$NEW" "$OLD"

@@ -77,7 +77,7 @@ expect_service_to_need_an_upgrade() {
     reports '.wait.complete' "$1" push fleet --wait "$TIMEOUT_SECONDS"
 }
 
-# The old server does not know the service's policy. A peer that waited for a turn would take at least a minute.
+# Before 0.5.0, a server does not know the service's policy. A peer that waited for a turn would take at least a minute.
 service_under_an_old_server() {
     local version
     say "$RELEASE: a service under the old server"

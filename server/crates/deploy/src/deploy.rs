@@ -17,6 +17,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::directory;
+use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::slot::ServiceReport;
@@ -462,7 +463,7 @@ impl Requests for Deployer {
         }
     }
 
-    fn note_server(&self, server: PeerId, grants_turns: bool) {
-        self.candidates.lock().note_server(server, grants_turns);
+    fn note_server(&self, server: PeerId, pacing: Pacing) {
+        self.candidates.lock().note_server(server, pacing);
     }
 }

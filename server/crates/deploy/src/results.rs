@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::LiveRelease;
@@ -40,7 +41,7 @@ pub trait Requests: Debug + Send + Sync {
     /// Applies a request about a rollout, a turn or a hold.
     fn obey(&self, request: ToMachine);
     /// Records a server that has announced itself in the overlay.
-    fn note_server(&self, server: PeerId, grants_turns: bool);
+    fn note_server(&self, server: PeerId, pacing: Pacing);
 }
 
 /// The state of all deployments.

@@ -22,8 +22,28 @@ pub struct Orders {
     pub settled: Vec<Change>,
     pub heard_ms: u64,
     pub hold: HoldMark,
-    /// Whether every known server is too old to grant a turn.
-    pub are_servers_old: bool,
+    /// That of the newest known server.
+    pub pacing: Pacing,
+}
+
+/// The policies for which a server grants turns.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pacing {
+    None,
+    /// Only a name's own policy. Such a server does not even answer the request for another name's first release.
+    Names,
+    #[default]
+    Services,
+}
+
+impl Pacing {
+    pub fn of_version(version: &str) -> Self {
+        match version.get(.."0.0.".len()) {
+            Some("0.1." | "0.2." | "0.3.") => Self::None,
+            Some("0.4.") => Self::Names,
+            _ => Self::Services,
+        }
+    }
 }
 
 impl Orders {

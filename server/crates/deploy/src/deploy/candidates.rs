@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::participant::{Orders, Participant};
+use grapevine_control::rollout::participant::{Orders, Pacing, Participant};
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
 use grapevine_control::wire::turn::{HoldMark, PolicyRecord};
 use shared::gossip::trust::{Publisher, Trust};
@@ -28,9 +28,8 @@ pub(super) struct Candidates {
     /// Whether the machine may read each confidential file.
     confidential: HashMap<FileId, bool>,
     hold: HoldMark,
-    has_old_server: bool,
-    /// The first few servers that can grant turns.
-    granting_servers: BTreeSet<PeerId>,
+    /// The few newest servers.
+    servers: BTreeSet<(Pacing, PeerId)>,
 }
 
 #[derive(Debug, Default)]
@@ -274,21 +273,20 @@ impl Candidates {
         true
     }
 
-    pub(super) fn note_server(&mut self, server: PeerId, grants_turns: bool) {
-        let were_old = self.are_servers_old();
-        if !grants_turns {
-            self.has_old_server = true;
-            self.granting_servers.remove(&server);
-        } else if self.granting_servers.len() < MAX_ITEMS {
-            self.granting_servers.insert(server);
+    pub(super) fn note_server(&mut self, server: PeerId, pacing: Pacing) {
+        let before = self.pacing();
+        self.servers.retain(|(_, known)| *known != server);
+        self.servers.insert((pacing, server));
+        if self.servers.len() > MAX_ITEMS {
+            self.servers.pop_first();
         }
-        if were_old != self.are_servers_old() {
+        if before != self.pacing() {
             self.names.values().for_each(Named::wake);
         }
     }
 
-    fn are_servers_old(&self) -> bool {
-        self.has_old_server && self.granting_servers.is_empty()
+    fn pacing(&self) -> Pacing {
+        self.servers.last().map(|(pacing, _)| *pacing).unwrap_or_default()
     }
 
     pub(super) fn receive_hold(&mut self, mark: HoldMark) {
@@ -352,7 +350,7 @@ impl Candidates {
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
             candidate,
-            orders: Orders { hold: self.hold, are_servers_old: self.are_servers_old(), ..named.orders.clone() },
+            orders: Orders { hold: self.hold, pacing: self.pacing(), ..named.orders.clone() },
             is_unsettled: named.is_unsettled,
             policy: named.policy.clone(),
             trust: self.trust.clone(),

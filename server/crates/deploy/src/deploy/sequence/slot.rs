@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use grapevine_base::timers::scaled;
 use grapevine_control::rollout::gate::UNDO_SOAK_MS;
+use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::deploy_state::{HeldSlot, ServiceState};
 use grapevine_control::wire::slot::{Change, Proof};
 use grapevine_control::wire::turn::ENDLESS_MS;
@@ -135,7 +136,12 @@ impl<H: Host> Sequence<H> {
     pub(super) fn is_paced(&self) -> bool {
         let is_declared =
             self.members.iter().any(|it| it.target.service.as_ref().is_some_and(|it| it.policy.is_some()));
-        (is_declared || self.delay_ms().is_some()) && !self.is_one_run && !self[Id(0)].seen.orders.are_servers_old
+        let is_enforced = match self[Id(0)].seen.orders.pacing {
+            Pacing::None => false,
+            Pacing::Names => self.delay_ms().is_some(),
+            Pacing::Services => self.delay_ms().is_some() || is_declared,
+        };
+        is_enforced && !self.is_one_run
     }
 
     /// Returns whether the machine has never started the service, and has found every name already published.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::transfer_policy::Follow;
-use grapevine_control::wire::ability::{Abilities, Ability};
+use grapevine_control::rollout::participant::Pacing;
+use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_status::{Disk, LiveRelease};
 use grapevine_control::wire::status_message::ToServer;
@@ -503,8 +504,8 @@ impl Observer for Tracker {
                 return self.state.lock().received = Some((*from, *hops));
             }
             NodeEvent::Recorded { record } if record.version.ends_with(SERVER_SUFFIX) && !record.left => {
-                let grants_turns = Abilities::of_version(&record.version).has(Ability::TakesTurns);
-                self.deployer().inspect(|deployer| deployer.note_server(record.peer, grants_turns));
+                let pacing = Pacing::of_version(&record.version);
+                self.deployer().inspect(|deployer| deployer.note_server(record.peer, pacing));
                 return self.add_server(record.peer, record.addr);
             }
             NodeEvent::Unverified { sender, reason, .. } => {
