@@ -220,7 +220,7 @@ impl<H: Host> Sequence<H> {
             None if !member.has_run() && self.asked(id).is_some() => return outcome(None),
             // A check that has never passed reverts nothing, but the soak cannot end either.
             None if member.is_on_probation() && !member.state.must_reload => {
-                return self[member.check].health.reason().and_then(|reason| outcome(Some(Err(reason.to_owned()))));
+                return self[member.check].health.reason().and_then(|reason| outcome(Some(Err(reason))));
             }
             // A success is reported together with a health result that is at least as new.
             None => {
