@@ -330,8 +330,8 @@ async fn dead_holder_blocks_a_rollback_and_a_push_until_it_is_forgotten() {
 async fn holder_that_restarts_with_one_unreadable_state_still_counts() {
     let fleet = Fleet::cluster(0, &[]);
     let mut shop = Shop::open(&fleet, &["one", "two"]).await;
-    shop.push("env", "one", 0);
     shop.define(&["site", "env"], |table| table.replace("'5s'", "'2m'"), 0);
+    shop.push("env", "one", 0);
     shop.take_reloads();
     let first = shop.begin_slow_rollback().await;
 
@@ -339,11 +339,16 @@ async fn holder_that_restarts_with_one_unreadable_state_still_counts() {
     let state = format!("{name}/.site.releases/state.json");
     shop.peers[first].kill();
     let intact = shop.workspace.read(&state);
-    shop.workspace.write(&state, "{");
+    // Permissions would not stop a test that runs as root.
+    shop.remove(&state);
+    fs::create_dir(shop.workspace.path(&state)).unwrap();
     shop.peers[first].restart();
     shop.wait_for_status(&format!("blocked by a failed change on {name}")).await;
 
+    shop.peers[first].kill();
+    fs::remove_dir(shop.workspace.path(&state)).unwrap();
     shop.workspace.write(&state, intact);
+    shop.peers[first].restart();
     shop.remove("slow");
     shop.wait_for_status("3 of 3").await;
     shop.assert_fewest_serving(2);
