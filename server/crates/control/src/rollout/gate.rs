@@ -294,7 +294,7 @@ impl<'a> Gate<'a> {
 
             let spread = self.spreads.get(&service.declared, name.name, change, pool.pace.failures);
             let obstacle = if has_rejected { &spread.damage } else { &spread.obstacle };
-            // A machine does not block its own next attempt.
+            // A machine does not block its own next attempt, and no halt keeps a failing one from its possible fix.
             let obstacle = obstacle
                 .clone()
                 .filter(|wait| wait.machines != [seen.name.as_str()] && !view.may_recover(id, service, name));

@@ -22,7 +22,7 @@ pub struct Orders {
     pub settled: Vec<Change>,
     pub heard_ms: u64,
     pub hold: HoldMark,
-    /// That of the newest known server.
+    /// The most that any known server can enforce.
     pub pacing: Pacing,
 }
 

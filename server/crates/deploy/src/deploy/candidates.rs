@@ -28,7 +28,7 @@ pub(super) struct Candidates {
     /// Whether the machine may read each confidential file.
     confidential: HashMap<FileId, bool>,
     hold: HoldMark,
-    /// The few newest servers.
+    /// The known servers. Beyond `MAX_ITEMS`, those with the oldest Grapevine are dropped.
     servers: BTreeSet<(Pacing, PeerId)>,
 }
 

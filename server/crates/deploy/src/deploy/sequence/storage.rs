@@ -103,7 +103,9 @@ impl<H: Host> Sequence<H> {
         let is_failing = continued.map(|it| it.state.passed_check.is_none()).min() == Some(true);
 
         for &id in new {
-            self[id].state.passed_check.take_if(|_| is_failing);
+            if is_failing {
+                self[id].state.passed_check = None;
+            }
             self[id].take_up(is_one_run);
             self[id].life = Life::Running;
             self.recall_trial(id);

@@ -1,4 +1,4 @@
-//! What the judge of the limit remembers about each machine.
+//! Records each machine's latest change and limits, for the check of `max-parallel`.
 
 use grapevine_control::rollout::services::Pace;
 

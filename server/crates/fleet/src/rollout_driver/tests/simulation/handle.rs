@@ -114,8 +114,9 @@ impl Host for Handle {
         }
         let before = slot.report.replace(report.clone()).unwrap_or_default();
         machine.trace(|| format!("{:?} {report:?}", self.1.deployment.path));
-        let trial = report.trial.as_ref().filter(|_| report.trial != before.trial).map(|trial| &trial.progress);
+        let trial = report.trial.as_ref().map(|trial| &trial.progress);
         if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
+            && report.trial != before.trial
             // A rejection belongs to the content and the definition together, and a former path has another definition.
             && self.1.removal.is_none()
             && report.fit != Fit::OtherAttributes
