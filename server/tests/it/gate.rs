@@ -1,7 +1,8 @@
 //! Changes of a service that is already in trouble, judged by the machines that HAProxy can still use.
 
-use std::fs;
+use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
@@ -152,9 +153,12 @@ impl Shop {
         assert_eq!(self.serving().into_iter().min(), Some(expected), "{}", self.workspace.read("haproxy.log"));
     }
 
+    fn status(&self) -> String {
+        Outcome::from(self.workspace.command("status site").output().unwrap()).stdout
+    }
+
     async fn wait_for_status(&self, text: &str) {
-        let status = || Outcome::from(self.workspace.command("status site").output().unwrap()).stdout;
-        eventually(&format!("the status has {text:?}"), async || status().contains(text)).await;
+        eventually(&format!("the status has {text:?}"), async || self.status().contains(text)).await;
     }
 
     /// Begins a rollback, and returns the position of the machine that is then stuck in its health check.
@@ -349,6 +353,54 @@ async fn holder_that_restarts_with_one_unreadable_state_still_counts() {
     fs::remove_dir(shop.workspace.path(&state)).unwrap();
     shop.workspace.write(&state, intact);
     shop.peers[first].restart();
+    shop.remove("slow");
+    shop.wait_for_status("3 of 3").await;
+    shop.assert_fewest_serving(2);
+}
+
+/// A drained machine restarts after `damage` to the directory of its releases.
+async fn restart_holder_after(damage: fn(&Path) -> io::Result<()>) {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+    let first = shop.stall_rollback("'2m'").await;
+    let name = MACHINES[first];
+
+    shop.peers[first].kill();
+    damage(&shop.workspace.path(name).join(".site.releases")).unwrap();
+    shop.peers[first].restart();
+    eventually("a machine restarts", async || !shop.workspace.read("reloads").is_empty()).await;
+    assert_eq!(shop.assert_one_machine_restarted(), name);
+
+    shop.remove("slow");
+    shop.wait_for_status("3 of 3").await;
+    shop.assert_fewest_serving(2);
+}
+
+#[tokio::test]
+async fn holder_that_restarts_with_a_corrupt_state_still_counts() {
+    restart_holder_after(|releases| fs::write(releases.join("state.json"), "{")).await;
+}
+
+#[tokio::test]
+async fn holder_that_restarts_without_its_releases_still_counts() {
+    restart_holder_after(|releases| fs::remove_dir_all(releases)).await;
+}
+
+#[tokio::test]
+async fn machine_that_has_lost_the_policy_with_its_state_waits_for_a_turn() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+    shop.workspace.run("policy site --max-parallel 1 --soak 500ms");
+    shop.define(&["site"], |table| table.replace("policy =", "# policy =").replace("'5s'", "'2m'"), 0);
+    let other = (shop.begin_slow_rollback().await + 1) % MACHINES.len();
+
+    shop.peers[other].kill();
+    shop.remove(&format!("{}/.site.releases/state.json", MACHINES[other]));
+    shop.peers[other].restart();
+    let has_asked = |line: &str| line.contains(MACHINES[other]) && line.contains("turn");
+    eventually("it waits for a turn", async || shop.status().lines().any(has_asked)).await;
+    assert_eq!(shop.workspace.read("reloads"), "");
+
     shop.remove("slow");
     shop.wait_for_status("3 of 3").await;
     shop.assert_fewest_serving(2);

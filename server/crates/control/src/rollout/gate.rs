@@ -276,6 +276,8 @@ impl<'a> Gate<'a> {
         // Suppose that new code and new settings work only together. web-1 rejects the code, and web-2 the settings. If
         // those rejections halted them too, neither would ever try both.
         let has_rejected = service.names.iter().any(|it| it.rejected.is_some());
+        let is_unwell = |it: &NameReport| view.is_failing(id, it.name) || self.pools.has_lost_slot(id, seen, it.name);
+        let is_unhealthy = service.names.iter().any(is_unwell);
         let mut terms = Terms { names: Vec::new(), soak_ms: None };
         let mut halt = None;
 
@@ -303,7 +305,7 @@ impl<'a> Gate<'a> {
                 continue;
             }
             // It must not wait for unhealthy machines that are halted.
-            let is_first = spread.obstacle.is_some() || service.names.iter().any(|it| view.is_failing(id, it.name));
+            let is_first = spread.obstacle.is_some() || is_unhealthy;
             let (unhealthy, ahead) = if is_first { None } else { spread.unhealthy.clone() }.unzip();
             let of_ahead = ahead.and_then(|ahead| self.findings.turns.get(&name.name)?.get(&ahead).cloned());
             // The gravest reason has the remedy.
@@ -360,11 +362,14 @@ impl<'a> Gate<'a> {
         let blockers = self.blockers(observations);
         let has_failed = |id: &mut PeerId| {
             view.machines.get(id).is_some_and(|seen| {
-                view.may_fix(seen, name) || blockers.contains(&seen.name) || outage(seen, name) == Some(Outage::Failed)
+                view.may_fix(seen, name)
+                    || blockers.contains(&seen.name)
+                    || outage(seen, name) == Some(Outage::Failed)
+                    || self.pools.has_lost_slot(id, seen, name)
             })
         };
         let mut ready = rollout.ready(observations, self.now_ms);
-        for id in ready.extract_if(.., has_failed) {
+        for id in ready.extract_if(.., has_failed).collect::<Vec<_>>() {
             self.begin_trial(&id, name, rollout);
         }
 

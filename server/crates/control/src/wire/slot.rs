@@ -127,6 +127,9 @@ pub struct Slot {
     pub group: Vec<NameKey>,
     /// Those that change.
     pub names: Vec<NameKey>,
+    /// Those that had a live release when it began.
+    #[serde(default)]
+    pub live: Vec<NameKey>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +147,16 @@ impl Slot {
     /// Returns whether the machine cannot tell if it still holds the slot.
     pub fn is_unread_in(&self, report: &SlotReport) -> bool {
         report.unread.iter().any(|name| self.names.contains(name) || self.group.contains(name))
+            || self.is_lost_in(report)
+    }
+
+    /// Returns whether the machine has lost the state file with the slot. No change takes away a name's live release.
+    ///
+    /// Suppose that web-1 is drained, and restarts with a corrupt file. It reports no slot, but is still out of service. So
+    /// this slot lasts until the machine has another, or has deployed the name again.
+    pub fn is_lost_in(&self, report: &SlotReport) -> bool {
+        let mut idle = report.services.iter().filter(|it| it.slot.is_none() && it.declared == self.declared);
+        idle.any(|service| self.live.iter().any(|name| service.has(*name) && !service.live().any(|it| it == *name)))
     }
 }
 
@@ -165,6 +178,11 @@ impl ServiceReport {
 
     pub fn group(&self) -> Vec<NameKey> {
         self.names.iter().map(|it| it.name).collect()
+    }
+
+    /// Returns the names that have a live release.
+    pub fn live(&self) -> impl Iterator<Item = NameKey> {
+        self.names.iter().filter(|it| it.live.is_some()).map(|it| it.name)
     }
 
     /// Returns the names that it holds its slot for. If those have left the service, the others inherit the slot.

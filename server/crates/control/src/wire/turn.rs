@@ -106,6 +106,7 @@ impl From<StoredTurns> for Turns {
                 names: Vec::new(),
                 declared: Vec::new(),
                 group: group.clone(),
+                live: Vec::new(),
             })
         };
         let slots = slots.unwrap_or_else(|| holders.into_iter().flat_map(convert).collect());

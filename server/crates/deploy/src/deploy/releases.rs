@@ -193,7 +193,9 @@ impl Releases {
                 warn!("[Deploy] {} is damaged ({error}); deploying again", path.display());
                 State { is_adopted: true, ..State::default() }
             }),
-            Err(error) if error.kind() == ErrorKind::NotFound => State::default(),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                State { is_adopted: self.link.is_symlink(), ..State::default() }
+            }
             Err(error) => return Err(TreeError::io("read", &path)(error).into()),
         };
         // The service outlives its files, so their loss does not make the machine a new one.

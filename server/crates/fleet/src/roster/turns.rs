@@ -203,6 +203,7 @@ impl Roster {
             declared: Vec::new(),
             group: Vec::new(),
             names: machine.info.deployments.clone(),
+            live: Vec::new(),
         };
         self.machines.iter().filter(|(_, it)| !it.info.deployments.is_empty() && !it.is_old()).map(presume).collect()
     }

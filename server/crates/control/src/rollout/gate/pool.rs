@@ -62,6 +62,11 @@ impl<'a> Pools<'a> {
         self.known.entry((declared, name, rollout.is_some())).or_insert_with(create).as_ref()
     }
 
+    /// Returns whether the machine counts as a failed holder for the service of `name`, although it cannot report that.
+    pub(super) fn has_lost_slot(&self, id: &PeerId, seen: &Seen, name: NameKey) -> bool {
+        self.slots.iter().any(|slot| slot.machine == *id && slot.group.contains(&name) && slot.is_lost_in(&seen.report))
+    }
+
     pub(super) fn add(&mut self, slot: Slot) {
         self.known.values_mut().flatten().for_each(|pool| pool.count(self.view, &slot));
         self.slots.push(slot);

@@ -9,7 +9,7 @@ use crate::rollout::coordinator::Observation;
 use crate::rollout::gate::{Contact, Coordination, Ledger, Seen, View};
 use crate::rollout::trial::TRANSIT_MS;
 use crate::wire::rollout::{Rollout, TrialState};
-use crate::wire::slot::{Purpose, ServiceReport, Slot};
+use crate::wire::slot::{Cause, Purpose, ServiceReport, Slot};
 use crate::wire::trial::{Progress, progress_in};
 
 /// Ends the slots that have been returned, and records those that machines hold without this ledger's knowledge: the slot
@@ -126,6 +126,7 @@ pub(super) fn new(
     names: Vec<NameKey>,
     now_ms: u64,
 ) -> Slot {
+    let is_removal = service.names.iter().filter_map(|it| it.wants).any(|change| change.cause == Cause::Removal);
     Slot {
         machine,
         zone: seen.zone.clone(),
@@ -135,6 +136,7 @@ pub(super) fn new(
         declared: service.declared.clone(),
         group: service.group(),
         names,
+        live: if seen.keeps_slots && !is_removal { service.live().collect() } else { Vec::new() },
     }
 }
 

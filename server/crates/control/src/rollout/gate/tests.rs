@@ -249,6 +249,51 @@ fn removed_service_returns_its_slot_but_an_unread_one_does_not() {
     assert_eq!(fleet.step(), [2]);
 }
 
+/// Machine 3 has had the only slot, and restarts without the state of the code.
+fn after_a_lost_state() -> Fleet {
+    let mut fleet = Fleet::new(1, 0);
+    fleet.ask(&[3], CODE, ROLLBACK);
+    assert_eq!(fleet.step(), [3]);
+
+    fleet.service(3).request = None;
+    fleet.service(3).names[CODE] = NameReport::new(key(CODE));
+    fleet.observation(3).condition = Condition::Unknown;
+    fleet
+}
+
+#[test]
+fn holder_that_has_lost_its_state_counts_until_it_has_deployed_again() {
+    let mut fleet = after_a_lost_state();
+    fleet.ask(&[1, 2], CODE, ROLLBACK);
+    assert_eq!(fleet.step(), [3]);
+    assert_eq!(fleet.reason(1), WaitReason::Failed);
+
+    fleet.service(3).names[CODE].live = Some(ROLLBACK.version);
+    assert_eq!(fleet.step(), [1]);
+}
+
+#[test]
+fn holder_that_has_lost_its_state_does_not_wait_for_the_unhealthy_machine_that_it_blocks() {
+    let mut fleet = after_a_lost_state();
+    fleet.observation(1).condition = Condition::Failing;
+    fleet.ask(&[1, 2, 3], CODE, ROLLBACK);
+    assert_eq!(fleet.step(), [3]);
+    assert_eq!(fleet.slots().count(), 2);
+
+    fleet.service(3).slot = fleet.service(3).request.take();
+    assert_eq!(fleet.step(), [3]);
+    assert_eq!(fleet.slots().count(), 1);
+}
+
+#[test]
+fn holder_that_has_lost_its_state_is_in_the_first_stage_of_a_fix() {
+    let mut fleet = after_a_lost_state();
+    fleet.observation(1).condition = Condition::Failing;
+    fleet.push(&[Stage::Machines(1), Stage::ALL]);
+    assert_eq!(fleet.step(), [3]);
+    assert_eq!(fleet.trying(), [3]);
+}
+
 #[test]
 fn after_a_restore_a_machine_is_a_holder_until_it_reports() {
     let mut fleet = rolling_back(1, 0);

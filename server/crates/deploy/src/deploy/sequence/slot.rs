@@ -48,14 +48,21 @@ impl<H: Host> Sequence<H> {
         self.state.slot.is_some() && self.is_paced() && (!self.has_heard() || self.has_new_mark())
     }
 
-    /// Gives the servers time to say that a slot from before the peer's start has ended.
+    /// Returns whether a state file has been lost, and no server has yet repeated the policy and the hold that it had.
+    fn lacks_orders(&self) -> bool {
+        let lacks = |Member { state, seen: Wanted { orders, .. }, .. }: &Member<H>| {
+            state.is_adopted && state.name.is_none() && orders.latest.is_none() && orders.pacing != Pacing::None
+        };
+        !self.is_one_run && !self.is_paced() && self.members.iter().any(lacks)
+    }
+
+    /// Gives the servers time to say that a slot from before the peer's start has ended, or that a change needs one.
     ///
     /// Suppose that web-1 dies in its turn, and is held so that web-2 gets the slot. When web-1 returns, its service may be
     /// in use, and it must not continue its change beside web-2.
     pub(super) async fn recall_slot(&mut self) {
         let until_ms = self.now_ms() + millis(scaled(RECALL));
-        while self.is_slot_in_doubt()
-            && !self.has_new_mark()
+        while (self.lacks_orders() || (self.is_slot_in_doubt() && !self.has_new_mark()))
             && self.now_ms() < until_ms
             && !self[Id(0)].seen.is_stopping
         {
