@@ -164,6 +164,8 @@ impl<H: Host> Sequence<H> {
             member.pardon();
             member.pursuit.pushes = member.seen.pushes;
             member.pursuit.must_repair = true;
+            // A first release that has failed is still linked, so only a reload can give the push a result.
+            member.state.must_reload |= member.recovery.problem.is_some() && member.unproven().is_some();
             member.recovery = Retry::default();
         }
         if is_pushed || member.pursuit.goal != member.seen.version {

@@ -485,3 +485,8 @@ fn service_whose_first_releases_were_unlinked_is_stopped_before_its_removal() {
 fn interrupted_move_does_not_keep_other_machines_from_reverting() {
     replay(1918);
 }
+
+#[test]
+fn first_release_that_has_failed_is_retried_when_it_is_pushed_again() {
+    replay(5480);
+}
