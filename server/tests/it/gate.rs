@@ -123,6 +123,12 @@ impl Shop {
         self.workspace.expect(status, &format!("push {name} --wait 1m")).stdout
     }
 
+    /// With divided timers, the peer would wait only a second for the server's orders.
+    fn restart_in_real_time(&mut self, position: usize) {
+        self.peers[position].variables.retain(|variable| *variable != timers_divided_by(10));
+        self.peers[position].restart();
+    }
+
     fn remove(&self, path: &str) {
         fs::remove_file(self.workspace.path(path)).unwrap();
     }
@@ -393,12 +399,14 @@ async fn machine_that_has_lost_the_policy_with_its_state_waits_for_a_turn() {
     shop.workspace.run("policy site --max-parallel 1 --soak 500ms");
     shop.define(&["site"], |table| table.replace("policy =", "# policy =").replace("'5s'", "'2m'"), 0);
     let other = (shop.begin_slow_rollback().await + 1) % MACHINES.len();
+    let name = MACHINES[other];
+    let has_row = |status: String, text| status.lines().any(|line| line.contains(name) && line.contains(text));
 
     shop.peers[other].kill();
-    shop.remove(&format!("{}/.site.releases/state.json", MACHINES[other]));
-    shop.peers[other].restart();
-    let has_asked = |line: &str| line.contains(MACHINES[other]) && line.contains("turn");
-    eventually("it waits for a turn", async || shop.status().lines().any(has_asked)).await;
+    eventually("it is offline", async || has_row(shop.status(), "offline")).await;
+    shop.remove(&format!("{name}/.site.releases/state.json"));
+    shop.restart_in_real_time(other);
+    eventually("it waits for a turn", async || has_row(shop.status(), "turn")).await;
     assert_eq!(shop.workspace.read("reloads"), "");
 
     shop.remove("slow");
@@ -438,7 +446,7 @@ async fn return_after(commands: &[&str]) {
         shop.workspace.run(&format!("machines {command} {name}"));
         eventually("the next machine has its turn", async || !shop.workspace.read("reloads").is_empty()).await;
     }
-    shop.peers[first].restart();
+    shop.restart_in_real_time(first);
     shop.peers[first].process().wait_for_log("has lost its turn");
 
     shop.remove("slow");

@@ -360,18 +360,22 @@ impl<'a> Gate<'a> {
     fn fill_stage(&mut self, name: NameKey, rollout: &mut Rollout, observations: &Observations) -> Option<Arc<Wait>> {
         let view = self.view;
         let blockers = self.blockers(observations);
-        let has_failed = |id: &mut PeerId| {
-            view.machines.get(id).is_some_and(|seen| {
-                view.may_fix(seen, name)
+        let mut ready = rollout.ready(observations, self.now_ms);
+        ready.retain(|id| {
+            let has_failed = view.machines.get(id).is_some_and(|seen| {
+                // Such a machine may be serving, so it goes first only within the limits.
+                let has_lost_slot =
+                    self.pools.has_lost_slot(id, seen, name) && self.judge_trial(id, name, rollout).is_ok();
+                has_lost_slot
+                    || view.may_fix(seen, name)
                     || blockers.contains(&seen.name)
                     || outage(seen, name) == Some(Outage::Failed)
-                    || self.pools.has_lost_slot(id, seen, name)
-            })
-        };
-        let mut ready = rollout.ready(observations, self.now_ms);
-        for id in ready.extract_if(.., has_failed).collect::<Vec<_>>() {
-            self.begin_trial(&id, name, rollout);
-        }
+            });
+            if has_failed {
+                self.begin_trial(id, name, rollout);
+            }
+            !has_failed
+        });
 
         let in_doubt = rollout.in_doubt(observations);
         if !in_doubt.is_empty() {

@@ -127,9 +127,9 @@ pub struct Slot {
     pub group: Vec<NameKey>,
     /// Those that change.
     pub names: Vec<NameKey>,
-    /// Those that had a live release when it began.
+    /// Those in whose state files the machine keeps the slot, each with [`SlotReport::count_live`] at the grant.
     #[serde(default)]
-    pub live: Vec<NameKey>,
+    pub live: Vec<(NameKey, usize)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,6 +143,18 @@ pub enum Purpose {
     Unknown,
 }
 
+impl SlotReport {
+    /// Returns the services that a server cannot tell apart, such as two tables with one name.
+    fn alike(&self, declared: &[String], name: NameKey) -> impl Iterator<Item = &ServiceReport> {
+        self.services.iter().filter(move |it| it.declared == declared && it.has(name))
+    }
+
+    /// Returns how many of the services with these `declared` names have a live release of `name`.
+    pub fn count_live(&self, declared: &[String], name: NameKey) -> usize {
+        self.alike(declared, name).filter(|it| it.has_live(name)).count()
+    }
+}
+
 impl Slot {
     /// Returns whether the machine cannot tell if it still holds the slot.
     pub fn is_unread_in(&self, report: &SlotReport) -> bool {
@@ -150,13 +162,16 @@ impl Slot {
             || self.is_lost_in(report)
     }
 
-    /// Returns whether the machine has lost the state file with the slot. No change takes away a name's live release.
+    /// Returns whether the machine has lost the state file with the slot. Only a removal takes away a live release.
     ///
     /// Suppose that web-1 is drained, and restarts with a corrupt file. It reports no slot, but is still out of service. So
     /// this slot lasts until the machine has another, or has deployed the name again.
     pub fn is_lost_in(&self, report: &SlotReport) -> bool {
-        let mut idle = report.services.iter().filter(|it| it.slot.is_none() && it.declared == self.declared);
-        idle.any(|service| self.live.iter().any(|name| service.has(*name) && !service.live().any(|it| it == *name)))
+        let is_lost = |&(name, count): &(NameKey, usize)| {
+            let lacks_it = |it: &ServiceReport| it.slot.is_none() && !it.has_live(name);
+            report.alike(&self.declared, name).any(lacks_it) && report.count_live(&self.declared, name) < count
+        };
+        report.serial > self.serial && self.live.iter().any(is_lost)
     }
 }
 
@@ -180,9 +195,8 @@ impl ServiceReport {
         self.names.iter().map(|it| it.name).collect()
     }
 
-    /// Returns the names that have a live release.
-    pub fn live(&self) -> impl Iterator<Item = NameKey> {
-        self.names.iter().filter(|it| it.live.is_some()).map(|it| it.name)
+    fn has_live(&self, name: NameKey) -> bool {
+        self.names.iter().any(|it| it.name == name && it.live.is_some())
     }
 
     /// Returns the names that it holds its slot for. If those have left the service, the others inherit the slot.

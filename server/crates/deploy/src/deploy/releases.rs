@@ -194,7 +194,7 @@ impl Releases {
                 State { is_adopted: true, ..State::default() }
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                State { is_adopted: self.link.is_symlink(), ..State::default() }
+                State { is_adopted: matches!(linked_release(&self.link), Ok(Some(_))), ..State::default() }
             }
             Err(error) => return Err(TreeError::io("read", &path)(error).into()),
         };

@@ -127,6 +127,9 @@ pub(super) fn new(
     now_ms: u64,
 ) -> Slot {
     let is_removal = service.names.iter().filter_map(|it| it.wants).any(|change| change.cause == Cause::Removal);
+    let keepers: BTreeSet<_> = names.iter().copied().chain(service.names.first().map(|it| it.name)).collect();
+    let live = keepers.into_iter().map(|name| (name, seen.report.count_live(&service.declared, name)));
+
     Slot {
         machine,
         zone: seen.zone.clone(),
@@ -136,7 +139,7 @@ pub(super) fn new(
         declared: service.declared.clone(),
         group: service.group(),
         names,
-        live: if seen.keeps_slots && !is_removal { service.live().collect() } else { Vec::new() },
+        live: if seen.keeps_slots && !is_removal { live.collect() } else { Vec::new() },
     }
 }
 

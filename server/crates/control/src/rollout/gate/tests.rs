@@ -250,8 +250,8 @@ fn removed_service_returns_its_slot_but_an_unread_one_does_not() {
 }
 
 /// Machine 3 has had the only slot, and restarts without the state of the code.
-fn after_a_lost_state() -> Fleet {
-    let mut fleet = Fleet::new(1, 0);
+fn after_a_lost_state(max_failures: u32) -> Fleet {
+    let mut fleet = Fleet::new(1, max_failures);
     fleet.ask(&[3], CODE, ROLLBACK);
     assert_eq!(fleet.step(), [3]);
 
@@ -263,7 +263,7 @@ fn after_a_lost_state() -> Fleet {
 
 #[test]
 fn holder_that_has_lost_its_state_counts_until_it_has_deployed_again() {
-    let mut fleet = after_a_lost_state();
+    let mut fleet = after_a_lost_state(0);
     fleet.ask(&[1, 2], CODE, ROLLBACK);
     assert_eq!(fleet.step(), [3]);
     assert_eq!(fleet.reason(1), WaitReason::Failed);
@@ -274,7 +274,7 @@ fn holder_that_has_lost_its_state_counts_until_it_has_deployed_again() {
 
 #[test]
 fn holder_that_has_lost_its_state_does_not_wait_for_the_unhealthy_machine_that_it_blocks() {
-    let mut fleet = after_a_lost_state();
+    let mut fleet = after_a_lost_state(0);
     fleet.observation(1).condition = Condition::Failing;
     fleet.ask(&[1, 2, 3], CODE, ROLLBACK);
     assert_eq!(fleet.step(), [3]);
@@ -287,11 +287,37 @@ fn holder_that_has_lost_its_state_does_not_wait_for_the_unhealthy_machine_that_i
 
 #[test]
 fn holder_that_has_lost_its_state_is_in_the_first_stage_of_a_fix() {
-    let mut fleet = after_a_lost_state();
+    let mut fleet = after_a_lost_state(0);
     fleet.observation(1).condition = Condition::Failing;
     fleet.push(&[Stage::Machines(1), Stage::ALL]);
     assert_eq!(fleet.step(), [3]);
     assert_eq!(fleet.trying(), [3]);
+}
+
+#[test]
+fn holder_that_has_lost_its_state_gets_no_trial_beside_its_successor() {
+    let mut fleet = after_a_lost_state(1);
+    fleet.ask(&[1], ENV, ROLLBACK);
+    fleet.push(&[Stage::ALL]);
+    assert_eq!(fleet.step(), [1, 3]);
+    assert_eq!(fleet.trying(), NOBODY);
+}
+
+#[test]
+fn second_deployment_without_a_release_is_no_lost_state() {
+    let mut fleet = rolling_back(1, 0);
+    fleet.make(1, Proof::Soaked);
+    let second = ServiceReport { names: vec![NameReport::new(key(CODE))], ..fleet.service(1).clone() };
+    Arc::make_mut(&mut fleet.seen(1).report).services.push(second);
+    assert_eq!(fleet.step(), [2]);
+}
+
+#[test]
+fn report_from_before_the_first_release_is_no_lost_state() {
+    let mut fleet = rolling_back(1, 1);
+    fleet.service(1).names[CODE].live = None;
+    Arc::make_mut(&mut fleet.seen(1).report).serial = 0;
+    assert_eq!(fleet.step(), [1]);
 }
 
 #[test]
