@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 
 use crate::deploy::sequence::host::{Fault, Host};
-use crate::deploy::sequence::planner::Found;
+use crate::deploy::sequence::planner::{Found, Standing};
 use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::hook::Step;
 
@@ -363,6 +363,7 @@ impl<H: Host> Sequence<H> {
         self.note_evidence(id, runner, &results);
         let target = &self[runner].target;
         let is_undrained = self.state.phase >= Phase::Undrained;
+        let fails_in_use = is_undrained && matches!(results, (Err(_), Some(Ok(()))));
         // Another table's failure keeps the machine drained.
         let is_kept_out = !is_undrained
             && self.deciding_checks().iter().any(|(it, _)| *it != id && self[*it].found == Found::Failure);
@@ -389,6 +390,12 @@ impl<H: Host> Sequence<H> {
             Some(fault) => self.note_failure(id, fault),
             None if found == Found::Ready => self.note_pass(id, runner),
             None => {}
+        }
+
+        // Suppose that all machines are down, take a fix without slots, and serve again. If `health` fails before they are
+        // back, their reverts must not drain them all together.
+        if fails_in_use && self.is_starting && self.state.slot.is_none() && self.standing() == Standing::NeedsSlot {
+            self.give_up();
         }
     }
 }

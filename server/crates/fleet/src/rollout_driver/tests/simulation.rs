@@ -490,3 +490,8 @@ fn interrupted_move_does_not_keep_other_machines_from_reverting() {
 fn first_release_that_has_failed_is_retried_when_it_is_pushed_again() {
     replay(5480);
 }
+
+#[test]
+fn machine_that_was_down_needs_a_slot_to_revert_once_it_serves() {
+    replay(8642);
+}
