@@ -44,7 +44,7 @@ pub struct Observation {
     pub passes: Option<RolloutId>,
     pub condition: Condition,
     pub course: Course,
-    /// Whether the name is a fleet configuration that the machine's services are still applying.
+    /// Whether the name is a fleet configuration that the machine's services are still applying or reverting.
     pub is_applying: bool,
 }
 

@@ -153,7 +153,7 @@ impl Roster {
                 passes: passing.and_then(|record| record.candidate()?.rollout),
                 condition: if passing.is_some() { Condition::Passing } else { unless_passing },
                 course: record.map_or(Course::Tried, |record| self.course(machine, record, file)),
-                is_applying: record.is_some_and(|it| it.activity == Activity::Activating && it.is_configuration()),
+                is_applying: record.is_some_and(|it| it.activity != Activity::Idle && it.is_configuration()),
             };
             seen.online.insert(*id, observation);
         }

@@ -495,3 +495,8 @@ fn first_release_that_has_failed_is_retried_when_it_is_pushed_again() {
 fn machine_that_was_down_needs_a_slot_to_revert_once_it_serves() {
     replay(8642);
 }
+
+#[test]
+fn machine_that_blocks_the_revert_of_a_configuration_gets_its_fix() {
+    replay(8856);
+}
