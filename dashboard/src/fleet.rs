@@ -2,6 +2,7 @@
 
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::order::DrainOut;
 use grapevine_control::wire::turn::HoldOut;
 use shared::format::printable;
 use shared::wire::fleet::{MachineCondition, MachineState};
@@ -15,8 +16,8 @@ const MIN_ID_PREFIX: usize = 6;
 /// The displayed state of a machine that a restarted server still expects, and the condition that marks it.
 pub(crate) const RECONNECTING: &str = "reconnecting";
 
-/// Shows holds as conditions, and adds what only the event stream knows: undelivered changes, and machines that are
-/// reconnecting.
+/// Shows holds and drains as conditions, and adds what only the event stream knows: undelivered changes, and machines that
+/// are reconnecting.
 #[doc(hidden)]
 pub fn annotated(model: &Model, mut machines: Vec<MachineOut>) -> Vec<MachineOut> {
     let held_up = model.held_up_changes();
@@ -25,6 +26,11 @@ pub fn annotated(model: &Model, mut machines: Vec<MachineOut>) -> Vec<MachineOut
         if let Some(HoldOut { since, message, .. }) = &machine.hold {
             let detail = message.clone().unwrap_or_else(|| format!("since {since}"));
             machine.conditions.push(MachineCondition { name: "held".to_owned(), detail });
+        }
+        if let Some(DrainOut { state, since, user, error, .. }) = &machine.drain {
+            let user = user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
+            let detail = error.clone().unwrap_or_else(|| format!("ordered{user} at {since}"));
+            machine.conditions.push(MachineCondition { name: state.word().to_owned(), detail });
         }
         if machine.state == MachineState::Offline && machine.addr.is_some() && model.awaits_machines() {
             let detail = "the server has just started and is waiting for this machine's report".to_owned();

@@ -62,17 +62,7 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// Returns a sort key under which `web-2` precedes `web-10`.
-pub(crate) fn natural(name: &str) -> Vec<u8> {
-    let mut key = Vec::new();
-    for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
-        if run.first().is_some_and(u8::is_ascii_digit) {
-            key.extend([b'0', u8::try_from(run.len()).unwrap_or(u8::MAX)]);
-        }
-        key.extend(run);
-    }
-    key
-}
+pub(crate) use shared::format::natural;
 
 /// Quotes `text` as a single shell argument.
 pub fn quoted(text: &str) -> String {

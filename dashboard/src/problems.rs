@@ -6,8 +6,9 @@ use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::readiness::ReceiverCondition;
-use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState, page_of};
+use grapevine_control::wire::release_status::{ReleaseOut, page_of};
 use grapevine_control::wire::rollout::StagesState;
+use grapevine_control::wire::verdict::{Concerned, VerdictState};
 use shared::format::printable;
 use shared::wire::condition::{ActiveCondition, Condition, Severity, TROUBLESHOOTING_PATH};
 use shared::wire::fleet::MachineState;
@@ -16,13 +17,15 @@ use shared::wire::overview::Overview;
 use crate::fleet::condition_name;
 use crate::format;
 use crate::model::headline::{
-    Attention, DEAD_LETTERS, NOTIFICATIONS_FAILING, STATUSES, capitalised, is_about_machines, outage, statuses,
+    Attention, DEAD_LETTERS, NOTIFICATIONS_FAILING, Trouble, capitalised, is_about_machines, joined, outage, statuses,
 };
 use crate::model::{Model, has_roster, rollout};
-use crate::releases::{self, Tone, named, needs_attention};
+use crate::releases::{self, Tone, named};
 use crate::route::{self, Tab};
 
 const ADVICE: &str = "How to fix this";
+/// The verdicts about machines that the event stream lacks. It has the offline and stopped ones.
+const JUDGED: [VerdictState; 2] = [VerdictState::Unhealthy, VerdictState::Drained];
 
 /// The REST responses that have the problems which the event stream leaves out.
 #[derive(Debug, Clone, Copy, Default)]
@@ -60,19 +63,69 @@ const RECOVER: Repair =
 pub fn attention(Fetched { releases, deliveries, receivers, .. }: Fetched<'_>) -> Attention {
     let failed = failed(releases, deliveries).count();
     Attention {
-        names: Some(releases.iter().filter(|release| needs_attention(release)).count() + failed),
-        has_faults: failed > 0 || releases.iter().any(has_faults),
+        names: Some(releases.iter().filter(|release| is_own_problem(release)).count() + failed),
+        machines: JUDGED.iter().filter_map(|state| Some(Affected::by(*state, releases)?.subject)).collect(),
+        covers_reports: failed > 0 || covers_reports(releases),
         are_notifications_failing: receivers.is_some(),
     }
 }
 
-fn has_faults(release: &ReleaseOut) -> bool {
-    release.count(ReleaseState::Failed) > 0 || release.drifted > 0
+/// Returns whether a name needs attention for more than the state of its machines, which is listed once for all names.
+fn is_own_problem(ReleaseOut { verdict, stages, .. }: &ReleaseOut) -> bool {
+    if !verdict.state.is_about_machines() {
+        return verdict.needs_attention();
+    }
+    // The verdict's state is only the worst of those that apply.
+    verdict.wait.is_some()
+        || stages.as_ref().is_some_and(|it| it.state == StagesState::Paused)
+        || [VerdictState::Blocked, VerdictState::Unstarted, VerdictState::Drifted]
+            .iter()
+            .any(|it| verdict.count(*it) > 0)
+}
+
+fn covers_reports(releases: &[ReleaseOut]) -> bool {
+    let reported = [VerdictState::Failed, VerdictState::Unhealthy, VerdictState::Drifted];
+    releases.iter().any(|release| reported.iter().any(|state| release.verdict.count(*state) > 0))
+}
+
+/// The machines that are in one state under any name.
+struct Affected<'a> {
+    subject: String,
+    /// A verdict names only its first machine.
+    known: Vec<&'a Concerned>,
+    count: usize,
+}
+
+impl<'a> Affected<'a> {
+    fn by(state: VerdictState, releases: &'a [ReleaseOut]) -> Option<Self> {
+        let mut known: Vec<&Concerned> = Vec::new();
+        let mut largest = 0;
+        for ReleaseOut { verdict, .. } in releases {
+            largest = largest.max(verdict.count(state) as usize);
+            if let Some(machine) = &verdict.machine
+                && verdict.counts.keys().next() == Some(&state)
+                && known.iter().all(|it| it.id != machine.id)
+            {
+                known.push(machine);
+            }
+        }
+
+        let count = largest.max(known.len());
+        let who = match (largest, known.as_slice()) {
+            (0, _) => return None,
+            (1, []) => "1 machine is".to_owned(),
+            (1, [only]) => format!("{} is", printable(&only.name)),
+            (2.., [_, _, ..]) => format!("At least {count} machines are"),
+            _ => format!("{count} machines are"),
+        };
+        Some(Self { subject: format!("{who} {}", state.word()), known, count })
+    }
 }
 
 /// Returns the failed deliveries of the files that are not listed as deployed names already.
 fn failed<'a>(releases: &[ReleaseOut], deliveries: &'a [DeliveryOut]) -> impl Iterator<Item = &'a DeliveryOut> {
-    let is_listed = |file: &DeliveryOut| releases.iter().any(|it| it.id == file.id && needs_attention(it));
+    let is_covered = |it: &ReleaseOut| is_own_problem(it) || it.verdict.count(VerdictState::Unhealthy) > 0;
+    let is_listed = move |file: &DeliveryOut| releases.iter().any(|it| it.id == file.id && is_covered(it));
     deliveries.iter().filter(move |file| file.counts.failed > 0 && !is_listed(file))
 }
 
@@ -81,10 +134,15 @@ pub fn list(model: &Model, fetched: Fetched<'_>, utc_offset_min: i32) -> Vec<Pro
     let Some(overview) = model.overview() else { return Vec::new() };
     let Fetched { releases, deliveries, machines, receivers } = fetched;
     let mut problems = of_server(model, overview, receivers, utc_offset_min);
-    problems.extend(releases::matching(releases, "", true).into_iter().map(of_release));
-    problems.extend(failed(releases, deliveries).filter_map(of_delivery));
+    problems.extend(releases::matching(releases, "", true).into_iter().filter(|it| is_own_problem(it)).map(of_release));
+    problems.extend(JUDGED.iter().filter_map(|state| of_verdicts(*state, releases)));
+
+    let mut files: Vec<_> = failed(releases, deliveries).filter_map(of_delivery).collect();
+    files.sort_by_cached_key(|problem| format::natural(&problem.subject));
+    problems.extend(files);
+
     problems.extend(of_peers(model, overview));
-    problems.extend(of_machines(machines, releases.iter().any(has_faults)));
+    problems.extend(of_machines(machines, covers_reports(releases)));
     problems.sort_by_key(|problem| problem.tone);
     problems
 }
@@ -141,21 +199,37 @@ fn of_server(
 }
 
 fn of_release(release: &ReleaseOut) -> Problem {
-    let releases::Status { tone, headline, detail } = releases::status(release);
+    let status = releases::status(release);
     let label = match release.stages.as_ref().map(|stages| stages.state) {
         Some(StagesState::Aborted) => "Retry or discard",
         Some(StagesState::Paused) => "Resume or abort",
-        None if release.count(ReleaseState::Failed) > 0 => "Inspect or roll back",
+        None if release.verdict.state == VerdictState::Failed => "Inspect or roll back",
+        _ if release.verdict.wait.is_some() => "Unblock",
         Some(_) | None => "Inspect",
     };
-    let reason = [headline.trim_start_matches("✕ "), &detail].join(if detail.is_empty() { "" } else { " · " });
+    let reason = joined([Some(status.headline.clone()), Some(status.explanation())]);
     Problem {
-        tone,
+        tone: status.tone,
         subject: releases::qualified(release),
         reason,
         action: (label, page_of(&release.name())),
         repair: None,
     }
+}
+
+fn of_verdicts(state: VerdictState, releases: &[ReleaseOut]) -> Option<Problem> {
+    let Affected { subject, known, count } = Affected::by(state, releases)?;
+    let (cause, action) = if let ([only], 1) = (known.as_slice(), count) {
+        (only.detail.as_deref().map(printable), ("View the machine", route::machine(&only.id)))
+    } else {
+        let machines: Vec<_> = known.iter().map(|it| it.name.clone()).collect();
+        let rest = if (1..count).contains(&known.len()) { ", among others" } else { "" };
+        (Some(named(&machines) + rest), ("View the machines", route::machines_in(None)))
+    };
+
+    let names: Vec<_> = releases.iter().filter(|it| it.verdict.count(state) > 0).map(ReleaseOut::name).collect();
+    let reason = joined([cause, Some(format!("affects {}", named(&names)))]);
+    Some(Problem { tone: state.level().into(), subject, reason, action, repair: None })
 }
 
 fn of_delivery(file: &DeliveryOut) -> Option<Problem> {
@@ -170,20 +244,21 @@ fn of_delivery(file: &DeliveryOut) -> Option<Problem> {
 
 fn of_peers(model: &Model, overview: &Overview) -> impl Iterator<Item = Problem> {
     let all = statuses(model, overview);
-    STATUSES.into_iter().filter_map(move |status| {
+    Trouble::ALL.into_iter().filter_map(move |status| {
         let peers: Vec<_> = all.iter().filter(|(_, other)| *other == status).map(|(peer, _)| peer).collect();
         let names: Vec<_> = peers.iter().map(|peer| model.peer_label(peer)).collect();
         let action = match (peers.as_slice(), status) {
             ([], _) => return None,
-            _ if !has_roster(overview) || matches!(status, "frozen" | "isolated") => {
+            _ if !has_roster(overview) || matches!(status, Trouble::Frozen | Trouble::Isolated) => {
                 ("View the peers", Tab::Live.address().to_owned())
             }
             ([only], _) => ("View the machine", route::machine(only)),
-            (_, "offline") => ("View the machines", route::machines_in(Some(MachineState::Offline))),
+            (_, Trouble::Stopped) => ("View the machines", route::machines_in(Some(MachineState::Stopped))),
+            (_, Trouble::Offline) => ("View the machines", route::machines_in(Some(MachineState::Offline))),
             _ => ("View the machines", route::machines_in(None)),
         };
-        let subject = format!("{} {status}", format::counted(peers.len() as u64, "machine"));
-        let tone = if status == "stopped" { Tone::Wait } else { Tone::Bad };
+        let subject = format!("{} {}", format::counted(peers.len() as u64, "machine"), status.word());
+        let tone = if status == Trouble::Stopped { Tone::Wait } else { Tone::Bad };
         Some(Problem { tone, subject, reason: named(&names), action, repair: None })
     })
 }
@@ -214,8 +289,41 @@ mod tests {
     use shared::wire::fleet::RolloutState;
 
     use super::*;
+    use crate::model::headline::Headline;
     use crate::model::testing::{self, Fleet};
     use crate::releases::tests::release;
+
+    /// Returns the header's problems, and the list.
+    fn shown(mut fleet: Fleet, releases: &[ReleaseOut]) -> (String, Vec<Problem>) {
+        let fetched = Fetched { releases, ..Fetched::default() };
+        fleet.model.set_attention(attention(fetched));
+        (Headline::parts(&fleet.model).unwrap().0, list(&fleet.model, fetched, 0))
+    }
+
+    #[test]
+    fn sick_machine_is_one_problem_that_leads_to_it() {
+        let releases = ["a10", "a2", "a1"].map(|name| release(name, &[("unhealthy", 1), ("live", 29)], None));
+        let mut fleet = Fleet::of(30);
+        fleet.report(1, |machine| machine.files_failed = 3);
+        fleet.emit(Event::ConditionRaised { condition: Condition::MachinesUnhealthy, detail: String::new() });
+
+        let (header, problems) = shown(fleet, &releases);
+        assert_eq!((header.as_str(), problems.len()), ("unhealthy-0 is unhealthy", 1));
+        assert_eq!([&problems[0].subject, &problems[0].reason], [&header, "affects ci/a1, ci/a2, ci/a10"]);
+        assert_eq!(problems[0].action.1, route::machine(&releases[0].machines[0].id));
+    }
+
+    #[test]
+    fn stopped_machines_are_one_problem_and_hide_no_other() {
+        let mut fleet = Fleet::of(10);
+        fleet.set_state(2, MachineState::Stopped);
+        fleet.set_state(10, MachineState::Stopped);
+        let releases = ["live", "drifted"].map(|state| release(state, &[("stopped", 2), (state, 8)], None));
+
+        let (header, problems) = shown(fleet, &releases);
+        assert_eq!((header.as_str(), problems.len()), ("1 name needs attention · 2 machines are stopped", 2));
+        assert_eq!([&problems[0].subject, &problems[1].reason], ["ci/drifted", "web-2, web-10"]);
+    }
 
     #[test]
     fn each_problem_is_listed_once_with_its_action() {

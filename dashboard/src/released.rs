@@ -219,7 +219,9 @@ pub(crate) mod views {
             if rollouts.is_empty() {
                 return view! { <p class="muted">{empty}</p> }.into_any();
             }
-            let items = rollouts.iter().map(|rollout| delivery::item(&rollout.clone().into()));
+            let items = rollouts
+                .iter()
+                .map(|rollout| delivery::item(&rollout.clone().into(), &shared::wire::fleet::MachineCounts::default()));
             view! { <ul class="rollouts">{list(items)}</ul> }.into_any()
         }
     }

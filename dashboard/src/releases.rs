@@ -1,10 +1,13 @@
 //! Puts the state of a deployed name into words, and divides its machines into stages. Internal.
 
+pub mod blockage;
 pub mod history;
+mod label;
 pub mod map;
 pub mod policy;
 pub mod services;
 pub mod stages;
+mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -13,10 +16,13 @@ use std::collections::BTreeMap;
 use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::policy::{Limit, Policy, Stage};
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState, TrialOut};
-use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_control::wire::rollout::StagesState;
+use grapevine_control::wire::verdict::VerdictLevel;
 use shared::format::printable;
 use shared::wire::fleet::MachineState;
 
+pub use self::label::{machine_label, overall_counts};
+pub use self::status::{Status, remarks, status};
 use crate::fleet::fold;
 use crate::format::{counted, natural, seconds};
 
@@ -33,11 +39,16 @@ pub enum Tone {
     Idle,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
-    pub tone: Tone,
-    pub headline: String,
-    pub detail: String,
+impl From<VerdictLevel> for Tone {
+    fn from(level: VerdictLevel) -> Self {
+        match level {
+            VerdictLevel::Error => Self::Bad,
+            VerdictLevel::Warning => Self::Wait,
+            VerdictLevel::Progress => Self::News,
+            VerdictLevel::Good => Self::Good,
+            VerdictLevel::Idle => Self::Idle,
+        }
+    }
 }
 
 impl Tone {
@@ -56,20 +67,14 @@ pub fn qualified(release: &ReleaseOut) -> String {
     printable(&release.name())
 }
 
-pub fn needs_attention(release: &ReleaseOut) -> bool {
-    release.count(ReleaseState::Failed) > 0
-        || release.drifted > 0
-        || release.stages.as_ref().is_some_and(|it| it.state != StagesState::Running)
-}
-
 /// Returns the names that contain `search`, those that need attention first.
 pub fn matching<'a>(all: &'a [ReleaseOut], search: &str, only_attention: bool) -> Vec<&'a ReleaseOut> {
     let search = fold(search.trim());
     let is_match = |release: &&ReleaseOut| {
-        (!only_attention || needs_attention(release)) && fold(&qualified(release)).contains(&search)
+        (!only_attention || release.verdict.needs_attention()) && fold(&qualified(release)).contains(&search)
     };
     let mut rows: Vec<_> = all.iter().filter(is_match).collect();
-    rows.sort_by_cached_key(|release| (!needs_attention(release), status(release).tone, natural(&release.name())));
+    rows.sort_by_cached_key(|release| (release.verdict.level, natural(&release.name())));
     rows
 }
 
@@ -80,7 +85,7 @@ pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a R
         fold(&machine.name).contains(&search) || machine_label(machine) == search || live_version(machine) == search
     };
     let mut rows: Vec<_> = release.machines.iter().filter(is_match).collect();
-    rows.sort_by_cached_key(|machine| (machine.state, natural(&machine.name)));
+    rows.sort_by_cached_key(|machine| (machine.verdict, machine.state, natural(&machine.name)));
     rows
 }
 
@@ -93,7 +98,7 @@ fn has_failed(machine: &ReleaseMachine) -> bool {
 }
 
 /// Says how far an aborted candidate got. `release` must list all its machines.
-pub fn verdict(release: &ReleaseOut) -> Option<String> {
+pub fn extent_of_abort(release: &ReleaseOut) -> Option<String> {
     const NUMBERS: [&str; 10] = ["", "machine", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     let stages = release.stages.as_ref().filter(|stages| stages.state == StagesState::Aborted)?;
     let machines = stages::by_name(release);
@@ -115,119 +120,17 @@ pub fn verdict(release: &ReleaseOut) -> Option<String> {
 pub fn rollout_warning(release: &ReleaseOut) -> String {
     release
         .open_stages()
-        .map(|stages| format!(" This ends the open rollout of v{}.", stages.version))
+        .map(|stages| format!(" This ends the open rollout of v{}.{}", stages.version, set_warning(release)))
         .unwrap_or_default()
 }
 
-/// Lists what keeps machines from changing.
-pub fn remarks(release: &ReleaseOut) -> impl Iterator<Item = String> {
-    [release.halted.clone(), release.held_remark()].into_iter().flatten().map(|remark| printable(&remark))
-}
-
-pub fn status(release: &ReleaseOut) -> Status {
-    let status = release.stages.as_ref().map_or_else(|| plain_status(release), |stages| staged_status(release, stages));
-    let detail = Some(printable(&status.detail)).filter(|detail| !detail.is_empty());
-    let detail = detail.into_iter().chain(remarks(release)).collect::<Vec<_>>().join(" · ");
-    let status = Status { detail, ..status };
-    if release.drifted == 0 {
-        return status;
-    }
-    let drift = format!("drift on {}", counted(release.drifted.into(), "machine"));
-    let headline = format!("{}; {drift}", status.headline.trim_start_matches("✓ "));
-    Status { tone: status.tone.min(Tone::Wait), headline, ..status }
-}
-
-fn plain_status(release: &ReleaseOut) -> Status {
-    let ReleaseOut { version, .. } = release;
-    let total = release.total();
-    let waiting = release.count(ReleaseState::Ready);
-    let live = release.count(ReleaseState::Live);
-    let failed = release.count(ReleaseState::Failed);
-    let offline = release.count(ReleaseState::Offline);
-    let downloading = release.count(ReleaseState::Downloading);
-    let (tone, headline, detail) = match failed {
-        0 if total == 0 && release.is_deployed() => (Tone::Wait, "Every machine is held".to_owned(), String::new()),
-        0 if total == 0 => (Tone::Idle, "No machine deploys this name".to_owned(), String::new()),
-        1.. => (Tone::Bad, format!("✕ v{version} failed on {failed} of {total}"), worst(release)),
-        0 if release.unstarted > 0 => (
-            Tone::Wait,
-            format!("Not started on {} of {total}", release.unstarted),
-            "Its service lacks a name".to_owned(),
-        ),
-        0 if offline == total => (Tone::Wait, "Every machine is offline".to_owned(), worst(release)),
-        0 if live + offline == total && live < offline => {
-            (Tone::Wait, format!("Live on {live} of {total}"), worst(release))
-        }
-        0 if live + offline == total => (Tone::Good, format!("✓ Live on {live} of {total}"), worst(release)),
-        0 if release.count(ReleaseState::Reconnecting) > 0 => {
-            (Tone::Idle, "Machines are reconnecting".to_owned(), format!("Live on {live} of {total}"))
-        }
-        0 if waiting > 0 => (
-            Tone::Wait,
-            format!("Deploying v{version} in turns"),
-            format!("Live on {live} of {total} · {waiting} waiting"),
-        ),
-        0 => {
-            let activity = match (downloading, release.count(ReleaseState::Deploying)) {
-                (0, 0) => "Waiting for machines to receive",
-                (0, _) => "Deploying",
-                _ => "Downloading",
-            };
-            (Tone::Wait, format!("{activity} v{version}"), format!("Live on {live} of {total}"))
-        }
-    };
-    Status { tone, headline, detail }
-}
-
-fn staged_status(release: &ReleaseOut, stages: &StagesOut) -> Status {
-    let position = format!("stage {} of {}", stages.stage, stages.policy.stages.len());
-    let progress = format!("passed on {} of {} so far", stages.healthy, release.total());
-    let reason = printable(stages.reason.as_deref().unwrap_or_default());
-    let base = stages.base_version;
-    let (tone, headline, detail) = match stages.state {
-        StagesState::Aborted if stages.reverting.is_empty() => {
-            (Tone::Bad, format!("✕ Aborted; back on v{base}"), with_failure(release, reason))
-        }
-        StagesState::Aborted => (
-            Tone::Bad,
-            format!("✕ Aborted; {} not back on {}", named(&stages.reverting), stages.revert_targets()),
-            with_failure(release, reason),
-        ),
-        StagesState::Paused => (Tone::Wait, format!("Paused at {position}"), format!("{progress} · {reason}")),
-        StagesState::Running | StagesState::Promoted | StagesState::Superseded => {
-            let online = release.total() - release.count(ReleaseState::Offline);
-            let waiting = (online as usize).saturating_sub(stages.healthy + stages.failed + stages.trying.len());
-            let waves = waiting.div_ceil(stages.policy.parallel(stages.machines)) as u64;
-            let left = Some(waves * stages.policy.soak_ms / 1000).filter(|left| *left > 0);
-            let left = left.map(|left| format!(" · at least {} left", seconds(left))).unwrap_or_default();
-            (Tone::News, format!("Rolling out, {position}"), format!("{progress}{left}"))
-        }
-    };
-    Status { tone, headline, detail }
-}
-
-/// Adds the first machine's error to the reason for an abort, unless it repeats it: the restored release may fail too.
-fn with_failure(release: &ReleaseOut, reason: String) -> String {
-    let failed = release.machines.iter().find(|machine| machine.state == ReleaseState::Failed);
-    match failed.and_then(|machine| machine.error.as_deref()?.lines().next()) {
-        Some(error) if !reason.contains(&printable(error)) => format!("{reason} · {}", worst(release)),
-        Some(_) | None => reason,
-    }
-}
-
-/// Describes the first machine that has failed, or else is offline.
-fn worst(release: &ReleaseOut) -> String {
-    let find = |state| release.machines.iter().find(|machine| machine.state == state);
-    let Some(machine) = find(ReleaseState::Failed).or_else(|| find(ReleaseState::Offline)) else {
+/// Returns the sentence that a confirmation adds if the rollout is that of a set, with a space before it.
+pub fn set_warning(release: &ReleaseOut) -> String {
+    let others: Vec<_> = release.note.with.iter().map(|it| it.name.clone()).collect();
+    if others.is_empty() || release.stages.is_none() {
         return String::new();
-    };
-    let name = &machine.name;
-    printable(&match machine.error.as_deref().and_then(|error| error.lines().next()) {
-        Some(error) if machine.state == ReleaseState::Failed => {
-            format!("{name}, on {}: {error}", live_version(machine))
-        }
-        _ => format!("{name} is offline, on {}", live_version(machine)),
-    })
+    }
+    format!(" This also applies to the rest of its set: {}.", named(&others))
 }
 
 pub fn live_version(machine: &ReleaseMachine) -> String {
@@ -237,34 +140,9 @@ pub fn live_version(machine: &ReleaseMachine) -> String {
 
 /// A rollback or another candidate takes the number of a candidate that machines may still run.
 fn runs_withdrawn(machine: &ReleaseMachine) -> bool {
-    machine.runs_candidate && machine.trial.is_none() && machine.state != ReleaseState::Live
-}
-
-pub fn state_label(state: ReleaseState) -> &'static str {
-    match state {
-        ReleaseState::Failed => "failed",
-        ReleaseState::Healthy => "healthy",
-        ReleaseState::Trying => "soaking",
-        ReleaseState::Deploying => "deploying",
-        ReleaseState::Live => "live",
-        ReleaseState::Ready => "ready",
-        ReleaseState::Downloading => "downloading",
-        ReleaseState::Pending => "pending",
-        ReleaseState::Reconnecting => "reconnecting",
-        ReleaseState::Offline => "offline",
-    }
-}
-
-pub fn machine_label(machine: &ReleaseMachine) -> &'static str {
-    match machine.state {
-        _ if machine.held => "held",
-        ReleaseState::Failed | ReleaseState::Offline | ReleaseState::Reconnecting => state_label(machine.state),
-        _ if machine.drained => "drained",
-        ReleaseState::Live if machine.trial == Some(TrialOut::Failed) => "reverted",
-        ReleaseState::Live if machine.trial == Some(TrialOut::Rejected) => "refused",
-        ReleaseState::Trying if machine.soak_ends_at.is_none() => "starting",
-        state => state_label(state),
-    }
+    machine.runs_candidate
+        && machine.trial.is_none()
+        && !matches!(machine.state, ReleaseState::Live | ReleaseState::Healthy)
 }
 
 /// Returns counts such as `1 failed, 11 live`.
@@ -282,8 +160,10 @@ pub fn running(machine: &MachineOut) -> Option<String> {
     (!releases.is_empty()).then(|| format!("{verb} {}", named(&releases)))
 }
 
-/// Lists the first few names, and counts the others.
+/// Lists the first few names in natural order, and counts the others.
 pub fn named(names: &[String]) -> String {
+    let mut names = names.to_vec();
+    names.sort_by_cached_key(|name| natural(name));
     let (first, rest) = names.split_at(names.len().min(MAX_NAMED));
     let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
     format!("{}{more}", printable(&first.join(", ")))

@@ -93,6 +93,13 @@ pub const RELEASES: &str = "#releases";
 /// URL fragment of the list of problems, which is part of the Releases view's code.
 #[doc(hidden)] // internal
 pub const PROBLEMS: &str = "#problems";
+const SERVICES: &str = "#services";
+
+/// Returns the URL fragment of a service's page.
+#[doc(hidden)] // internal
+pub fn service(name: &str) -> String {
+    format!("{SERVICES}/{name}")
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -104,6 +111,8 @@ pub enum ReleasesRoute {
     Named(String),
     #[doc(hidden)] // internal
     Problems,
+    #[doc(hidden)] // internal
+    Service(String),
 }
 
 impl ReleasesRoute {
@@ -112,7 +121,12 @@ impl ReleasesRoute {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
         let page =
             if file.contains('/') { Self::Named(file.to_owned()) } else { file.parse().map_or(Self::List, Self::Name) };
-        if place == PROBLEMS { Some(Self::Problems) } else { (place == RELEASES).then_some(page) }
+        match place {
+            PROBLEMS => Some(Self::Problems),
+            SERVICES if !file.is_empty() => Some(Self::Service(file.to_owned())),
+            RELEASES | SERVICES => Some(page),
+            _ => None,
+        }
     }
 }
 
@@ -167,7 +181,7 @@ impl View {
     /// Parses a URL fragment. Unknown fragments open the Live tab.
     pub fn at(fragment: &str) -> Self {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
-        if place == RELEASES || place == PROBLEMS {
+        if matches!(place, RELEASES | PROBLEMS | SERVICES) {
             return Self::at(Tab::Machines.address());
         }
         if place == ROLLOUT {

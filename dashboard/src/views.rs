@@ -17,6 +17,8 @@ pub mod releases;
 pub mod replication;
 #[doc(hidden)] // internal
 pub mod roster;
+#[doc(hidden)] // internal
+pub mod service;
 pub mod simulation;
 pub mod status;
 pub mod table;

@@ -147,6 +147,22 @@ tests:
           - {labels: '{alertname="GrapevineStagedRolloutAborted", instance="aborted", severity="warning"}', value: 1}
           - {labels: '{alertname="GrapevineStagedRolloutStuck", instance="stuck", severity="warning"}', value: 1}
 
+  - name: services
+    interval: 1m
+    input_series:
+      - {series: 'grapevine_services{instance="degraded", state="blocked"}', values: 1x10 0x20}
+      - {series: 'grapevine_services{instance="degraded", state="stopped"}', values: 0x10 1x20}
+      - {series: 'grapevine_services{instance="started", state="unstarted"}', values: 1x5 0x25}
+      - {series: 'grapevine_services{instance="repair", state="drained"}', values: 1x30}
+      - {series: 'grapevine_services{instance="offline", state="offline"}', values: 1x30}
+      - {series: 'grapevine_condition_active{instance="offline", condition="machines_offline", severity="warning"}', values: 1x30}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="GrapevineServiceDegraded", instance="degraded", severity="warning"}', value: 1}
+          - {labels: '{alertname="GrapevineWarningCondition", instance="offline", severity="warning"}', value: 1}
+
   # The clock starts at 0. 1728000 is 20 days later, and 31536000 a year.
   - name: certificates
     interval: 1m

@@ -152,6 +152,22 @@ groups:
             Run `grapevine status NAME` to see what it waits for. After a server outage, continue it with
             `grapevine rollout resume NAME`. See /docs/troubleshooting#aborted-or-stuck-rollouts.
 
+      # The sum keeps the alert pending while a service moves between these states.
+      - alert: GrapevineServiceDegraded
+        expr: |
+          sum without (state) (grapevine_services{state=~"failed|unhealthy|blocked|unstarted|offline|stopped"}) > 0
+          unless on (job, instance) (
+            grapevine_condition_active{condition=~"rollout_failed|machines_offline|machines_unhealthy"} == 1
+            or grapevine_staged_rollout_stalled_seconds > 900
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A service of {{ $labels.instance }} is not live on all its machines
+          description: >-
+            Find the service in the dashboard, then run `grapevine status --service NAME` for each machine's
+            state and reason to wait.
+
       # ACME clients usually renew 30 days before expiry, so HTTPS has a lower threshold.
       - alert: GrapevineCertificateExpiring
         expr: |

@@ -22,6 +22,7 @@ use crate::args::names::{Diff, History, List, Promote, Pull, Remove, Rollback};
 use crate::args::peer::Peer;
 use crate::args::push::Push;
 use crate::args::republish::Republish;
+use crate::args::restart::Restart;
 use crate::args::rollout::{PolicyFlags, Rollout};
 use crate::args::serve::Serve;
 use crate::args::setup::{Completions, Config, Man};
@@ -49,6 +50,7 @@ pub mod peer;
 pub(crate) mod proxy;
 pub mod push;
 pub mod republish;
+pub mod restart;
 pub mod rollout;
 pub mod serve;
 pub mod setup;
@@ -179,7 +181,11 @@ pub enum Command {
         Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7"
     )]
     Rollback(Rollback),
-    /// List the machines in a server's roster, or hold or forget one.
+    /// Restart a service on its machines in turns, without a new version.
+    #[command(after_help = "The first failure halts the other machines. Exit statuses are those of `push`.\n\n\
+        Examples:\n  grapevine restart shop --wait 10m")]
+    Restart(Restart),
+    /// List the machines in a server's roster, or hold, drain or forget one.
     #[command(after_help = "Examples:\n  \
         grapevine machines\n  \
         grapevine machines --json --url https://files.example.com")]
@@ -336,9 +342,11 @@ impl Command {
             Self::Bridge(bridge) => bridge.validation_error(),
             Self::Peer(peer) => peer.validation_error(),
             Self::Status(status) => status.validation_error(),
-            Self::Push(Push { waiting, .. })
-            | Self::Promote(Promote { waiting, .. })
-            | Self::Rollback(Rollback { waiting, .. }) => waiting.validation_error(),
+            Self::Push(flags) => flags.validation_error(),
+            Self::Restart(flags) => flags.validation_error(),
+            Self::Promote(Promote { waiting, .. }) | Self::Rollback(Rollback { waiting, .. }) => {
+                waiting.validation_error()
+            }
             Self::Policy(policy) => policy.validation_error(),
             Self::Migrate(migrate) => migrate.urls.validation_error(),
             Self::Pull(pull) => pull.validation_error(),

@@ -67,6 +67,7 @@ mod initial_sync;
 mod membership;
 mod names;
 pub mod once;
+mod operate;
 mod peer;
 mod rollout;
 mod runtime;
@@ -201,6 +202,7 @@ pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> 
         Command::Rollout(command) => block_on(rollout::control(command)),
         Command::Promote(flags) => block_on(names::promote(flags)),
         Command::Rollback(flags) => block_on(names::roll_back(flags)),
+        Command::Restart(flags) => block_on(operate::restart(flags)),
         Command::Machines(flags) => block_on(client::run_machines(flags)),
         Command::Watch(flags) => block_on(client::run_watch(flags)),
         Command::Trace(flags) => block_on(client::run_trace(flags)),

@@ -59,6 +59,19 @@ pub fn listed(names: &[String]) -> String {
     if rest.is_empty() { shown.join(", ") } else { format!("{} and {} more", shown.join(", "), rest.len()) }
 }
 
+/// Returns a sort key under which `web-2` precedes `web-10`.
+#[doc(hidden)] // internal
+pub fn natural(name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {
+        if run.first().is_some_and(u8::is_ascii_digit) {
+            key.extend([b'0', u8::try_from(run.len()).unwrap_or(u8::MAX)]);
+        }
+        key.extend(run);
+    }
+    key
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,7 +32,7 @@ pub fn App() -> impl IntoView {
     let session = Session::new()?;
     session.connect();
     track_identity(session);
-    let findings = Findings::track(session);
+    let findings = Findings::track(session, || Box::pin(lazy_modules::release_list()));
     choose_landing_page(session, findings);
     track_title(session, findings);
     effect(|| {
@@ -124,7 +124,7 @@ fn track_title(session: Session, findings: Findings) {
         let view = match session.address.with(|address| ReleasesRoute::at(address)) {
             None => session.view().place.name().to_owned(),
             Some(ReleasesRoute::Problems) => "Problems".to_owned(),
-            Some(ReleasesRoute::Named(name)) => printable(&name),
+            Some(ReleasesRoute::Named(name) | ReleasesRoute::Service(name)) => printable(&name),
             Some(_) => "Releases".to_owned(),
         };
         let separator = if problems.is_empty() { "" } else { " · " };

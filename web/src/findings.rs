@@ -1,5 +1,8 @@
 //! Fetches the state of names and receivers, which the event stream leaves out, for the header and all views.
 
+use std::pin::Pin;
+
+use dashboard::api::RestError;
 use dashboard::layout::overlay::Overlay;
 use dashboard::problems;
 use dashboard::small_map::SmallMap;
@@ -11,6 +14,7 @@ use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
 use shared::wire::overview::Overview;
+use wasm_split_helpers::SplitLoaderError;
 
 use crate::components::reactive::effect;
 use crate::refetch::{Fetched, refetch, refetch_on_events};
@@ -19,6 +23,10 @@ use crate::session::Session;
 
 /// Lengthens each request for the receivers, so that a busy fleet does not make them frequent.
 const RECEIVER_PAUSE_MS: u32 = 1000;
+
+type Pending<T, E> = Pin<Box<dyn Future<Output = Result<T, E>>>>;
+pub(crate) type ListReleases = fn() -> Pending<Vec<ReleaseOut>, RestError>;
+type Loader = fn() -> Pending<ListReleases, SplitLoaderError>;
 
 /// Copies share state.
 #[derive(Clone, Copy)]
@@ -35,7 +43,7 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// Keeps the findings, and their summary in the session's model, up to date.
-    pub(crate) fn track(session: Session) -> Self {
+    pub(crate) fn track(session: Session, loader: Loader) -> Self {
         let findings = Self {
             releases: Fetched::new(),
             deliveries: Fetched::new(),
@@ -51,7 +59,7 @@ impl Findings {
             move || Some(session.address.get()),
             findings.releases,
             move |_| async move {
-                findings.releases.set(rest::releases::list(None).await);
+                findings.releases.set(findings.list_releases(loader).await);
             },
         );
         refetch_on_events(
@@ -88,6 +96,16 @@ impl Findings {
             session.model.maybe_update(|model| model.set_attention(attention));
         });
         findings
+    }
+
+    /// Loads the parser only once a name is deployed. Its module is then needed anyway, by both Releases and Live.
+    async fn list_releases(self, loader: Loader) -> Result<Vec<ReleaseOut>, RestError> {
+        if untrack(|| self.releases.or_default(Vec::is_empty)) && !rest::releases::exist().await? {
+            return Ok(Vec::new());
+        }
+        let list =
+            loader().await.map_err(|_cause| RestError::Browser("loading a module; reload the page".to_owned()))?;
+        list().await
     }
 
     /// Returns whether machines deploy `file`. Reactive.

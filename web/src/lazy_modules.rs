@@ -2,10 +2,13 @@
 //!
 //! It writes another file for each set of modules that share code. With three modules, a view needs at most four files.
 
+#![cfg_attr(not(debug_assertions), expect(clippy::unnecessary_wraps, reason = "`wasm_split` adds the failure to load"))]
+
 use leptos::prelude::*;
 use wasm_split_helpers::SplitLoaderError;
 
 use crate::components::lazy::Constructor;
+use crate::findings::ListReleases;
 use crate::pages::concurrency::Concurrency;
 use crate::pages::faults::Faults;
 use crate::pages::files::Files;
@@ -67,4 +70,16 @@ parts! {
     simulator in simulator: |session| view! { <Simulator session=session /> }.into_any();
     /// Loads the Time view.
     time in learn: |session| view! { <Time session=session /> }.into_any();
+}
+
+/// Loads the request for the deployed names, with the parser of its response.
+#[cfg(not(debug_assertions))]
+#[wasm_split_helpers::wasm_split(operate, fallible)]
+pub(crate) fn release_list() -> Result<ListReleases, SplitLoaderError> {
+    Ok(|| Box::pin(crate::rest::releases::list(None)))
+}
+
+#[cfg(debug_assertions)]
+pub(crate) async fn release_list() -> Result<ListReleases, SplitLoaderError> {
+    Ok(|| Box::pin(crate::rest::releases::list(None)))
 }

@@ -14,6 +14,7 @@ pub mod machines;
 pub mod network;
 pub(crate) mod publish;
 pub(crate) mod releases;
+mod remedies;
 pub mod requests;
 mod rollback;
 pub mod simulator;

@@ -4,6 +4,7 @@ pub(crate) mod files;
 pub mod fleet;
 pub(crate) mod releases;
 pub(crate) mod request;
+pub(crate) mod services;
 pub mod upload;
 pub(crate) mod versions;
 

@@ -14,8 +14,6 @@ use crate::model::{Model, has_roster, is_isolated, is_unhealthy};
 
 pub(crate) const DEAD_LETTERS: &str = "Dead letters in the outbox";
 pub(crate) const NOTIFICATIONS_FAILING: &str = "Notifications failing";
-/// From worst to mildest.
-pub(crate) const STATUSES: [&str; 6] = ["failing", "offline", "stopped", "down", "frozen", "isolated"];
 
 /// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,18 +24,48 @@ pub struct Headline {
 
 /// The problems that the event stream leaves out.
 #[doc(hidden)] // internal
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attention {
     /// `None` while the server fails to list them.
     pub names: Option<usize>,
-    /// Whether any of them has failed or drifted on a machine, which then reports that too.
-    pub has_faults: bool,
+    /// Phrases such as `web-3 is unhealthy`.
+    pub machines: Vec<String>,
+    /// Whether the verdicts already account for the failures and the drift that machines report.
+    pub covers_reports: bool,
     pub are_notifications_failing: bool,
+}
+
+/// A problem of a peer that the event stream shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    Failing,
+    Offline,
+    Stopped,
+    Down,
+    Frozen,
+    Isolated,
+}
+
+impl Trouble {
+    /// From worst to mildest.
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Failing, Self::Offline, Self::Stopped, Self::Down, Self::Frozen, Self::Isolated];
+
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Failing => "failing",
+            Self::Offline => "offline",
+            Self::Stopped => "stopped",
+            Self::Down => "down",
+            Self::Frozen => "frozen",
+            Self::Isolated => "isolated",
+        }
+    }
 }
 
 impl Default for Attention {
     fn default() -> Self {
-        Self { names: Some(0), has_faults: false, are_notifications_failing: false }
+        Self { names: Some(0), machines: Vec::new(), covers_reports: false, are_notifications_failing: false }
     }
 }
 
@@ -45,7 +73,7 @@ impl Model {
     /// Returns whether that is a change.
     #[doc(hidden)] // internal
     pub fn set_attention(&mut self, attention: Attention) -> bool {
-        std::mem::replace(&mut self.attention, attention) != attention
+        std::mem::replace(&mut self.attention, attention) != self.attention
     }
 }
 
@@ -68,10 +96,11 @@ impl Headline {
             Some(1) => Some("1 name needs attention".to_owned()),
             Some(count) => Some(format!("{count} names need attention")),
         };
-        let unavailable = unavailable_peers(model, overview);
+        let judged = model.attention.machines.iter().cloned().map(Some);
+        let unavailable = Some(joined(judged.chain([unavailable_peers(model, overview)]))).filter(|it| !it.is_empty());
         // The names and the machines are more specific than the conditions that they cause.
         let is_explained = |condition: Condition| {
-            (model.attention.has_faults || unavailable.is_some()) && is_about_machines(condition)
+            (model.attention.covers_reports || unavailable.is_some()) && is_about_machines(condition)
         };
         let conditions = overview.conditions.keys().copied().filter(|condition| !is_explained(*condition));
         let condition = conditions.min_by_key(|condition| Reverse(condition.severity()));
@@ -106,7 +135,7 @@ pub(crate) fn is_about_machines(condition: Condition) -> bool {
     matches!(condition, Condition::RolloutFailed | Condition::MachinesOffline | Condition::MachinesUnhealthy)
 }
 
-fn joined(parts: impl IntoIterator<Item = Option<String>>) -> String {
+pub(crate) fn joined(parts: impl IntoIterator<Item = Option<String>>) -> String {
     parts.into_iter().flatten().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" · ")
 }
 
@@ -119,17 +148,17 @@ pub(crate) fn outage(model: &Model, overview: &Overview) -> Option<String> {
     })
 }
 
-/// Returns each peer that has one of the [`STATUSES`]. A failure counts only if no name accounts for it.
-pub(crate) fn statuses(model: &Model, overview: &Overview) -> Vec<(PeerId, &'static str)> {
+/// Returns each peer that is in trouble. A failure counts only if no name accounts for it.
+pub(crate) fn statuses(model: &Model, overview: &Overview) -> Vec<(PeerId, Trouble)> {
     let status = |(peer, view): (&PeerId, &PeerView)| {
         let status = match (view.state, view.machine.as_ref().map(|machine| (machine.state, machine.files_failed))) {
-            (PeerState::Frozen, _) => "frozen",
+            (PeerState::Frozen, _) => Trouble::Frozen,
             _ if view.machine.as_ref().is_some_and(|machine| model.is_reconnecting(machine)) => return None,
-            (_, Some((MachineState::Offline, _))) => "offline",
-            (_, Some((MachineState::Stopped, _))) => "stopped",
-            (PeerState::Killed, _) => "down",
-            _ if is_isolated(overview, peer) => "isolated",
-            (_, Some((_, 1..))) if !model.attention.has_faults => "failing",
+            (_, Some((MachineState::Offline, _))) => Trouble::Offline,
+            (_, Some((MachineState::Stopped, _))) => Trouble::Stopped,
+            (PeerState::Killed, _) => Trouble::Down,
+            _ if is_isolated(overview, peer) => Trouble::Isolated,
+            (_, Some((_, 1..))) if !model.attention.covers_reports => Trouble::Failing,
             _ => return None,
         };
         Some((*peer, status))
@@ -142,11 +171,12 @@ fn unavailable_peers(model: &Model, overview: &Overview) -> Option<String> {
     let noun = if has_roster(overview) { "machine" } else { "peer" };
     let unavailable = statuses(model, overview);
     if let [(only, status)] = unavailable.as_slice() {
-        return Some(format!("{} is {status}", model.peer_label(only)));
+        return Some(format!("{} is {}", model.peer_label(only), status.word()));
     }
     let mut words = String::new();
-    for status in STATUSES {
-        match unavailable.iter().filter(|(_, other)| *other == status).count() {
+    for trouble in Trouble::ALL {
+        let status = trouble.word();
+        match unavailable.iter().filter(|(_, other)| *other == trouble).count() {
             0 => {}
             count if !words.is_empty() => words = format!("{words}, {count} {status}"),
             1 => words = format!("1 {noun} is {status}"),
@@ -306,7 +336,8 @@ mod tests {
         fleet.emit(Event::ConditionRaised { condition: Condition::RolloutFailed, detail: String::new() });
         let expected = alarm("2 machines are failing, 1 offline, 1 stopped · 3 of 5 machines online · 1 file");
         assert_eq!(Headline::of(&fleet.model), expected);
-        fleet.model.set_attention(Attention { names: Some(2), has_faults: true, are_notifications_failing: true });
+        let attention = Attention { names: Some(2), covers_reports: true, ..Attention::default() };
+        fleet.model.set_attention(Attention { are_notifications_failing: true, ..attention });
         let problems = "Notifications failing · 2 names need attention · 1 machine is offline, 1 stopped";
         assert_eq!(Headline::parts(&fleet.model).unwrap().0, problems);
     }

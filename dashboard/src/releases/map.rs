@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
+use grapevine_control::wire::verdict::VerdictState;
 use shared::format::printable;
 use shared::ids::PeerId;
 
+use super::label::Label;
 use super::stages::by_name;
-use super::{live_version, machine_label, named, runs_withdrawn};
+use super::{live_version, named, runs_withdrawn};
 use crate::layout::overlay::{Mark, Overlay, Symbol};
 use crate::layout::status::Status;
 
@@ -23,7 +25,7 @@ pub fn foremost<'a>(candidates: impl Iterator<Item = &'a ReleaseOut>) -> Option<
         (
             is_reverting || release.open_stages().is_some(),
             is_restarting,
-            release.count(ReleaseState::Failed) > 0,
+            [VerdictState::Failed, VerdictState::Unhealthy].map(|state| release.verdict.count(state) > 0),
             &release.changed_at,
         )
     })
@@ -31,21 +33,30 @@ pub fn foremost<'a>(candidates: impl Iterator<Item = &'a ReleaseOut>) -> Option<
 
 /// Returns a machine's symbol, and whether it is an exception.
 fn symbol(machine: &ReleaseMachine) -> (Symbol, bool) {
-    let label = machine_label(machine);
+    let label = Label::of(machine);
     let (shape, tone, is_exception) = match label {
-        "failed" | "reverted" | "refused" => (Status::Failed, "bad", true),
-        "held" => (Status::Frozen, "ink", true),
-        "drained" => (Status::Standby, "wait", true),
-        "starting" | "deploying" => (Status::Announced, "news", true),
-        "soaking" => (Status::Behind, "news", true),
-        "healthy" => (Status::Holding, "news", false),
-        "downloading" => (Status::Behind, "wait", false),
-        "live" | "ready" if machine.live_version.is_none() => return (NOT_STARTED, false),
-        "ready" if runs_withdrawn(machine) => (Status::Behind, "wait", true),
-        "live" | "ready" => (Status::Holding, "good", false),
-        _ => (Status::Unknown, "idle", machine.state == ReleaseState::Offline),
+        Label::Verdict(VerdictState::Failed | VerdictState::Unhealthy)
+        | Label::Step(ReleaseState::Failed)
+        | Label::Reverted
+        | Label::Refused => (Status::Failed, "bad", true),
+        Label::Verdict(VerdictState::Held) => (Status::Frozen, "ink", true),
+        Label::Verdict(VerdictState::Drained) => (Status::Standby, "wait", true),
+        Label::Verdict(VerdictState::Drifted) => (Status::Holding, "wait", true),
+        Label::Verdict(VerdictState::Offline | VerdictState::Stopped) => (Status::Unknown, "idle", true),
+        Label::Starting | Label::Step(ReleaseState::Deploying) => (Status::Announced, "news", true),
+        Label::Step(ReleaseState::Trying) => (Status::Behind, "news", true),
+        Label::Step(ReleaseState::Healthy) => (Status::Holding, "news", false),
+        Label::Step(ReleaseState::Downloading) | Label::Verdict(VerdictState::Blocked) => {
+            (Status::Behind, "wait", false)
+        }
+        Label::Step(ReleaseState::Ready) if machine.live_version.is_none() => return (NOT_STARTED, false),
+        Label::Step(ReleaseState::Ready) if runs_withdrawn(machine) => (Status::Behind, "wait", true),
+        Label::Verdict(VerdictState::Live) | Label::Step(ReleaseState::Live | ReleaseState::Ready) => {
+            (Status::Holding, "good", false)
+        }
+        Label::Verdict(_) | Label::Step(_) => (Status::Unknown, "idle", false),
     };
-    (Symbol { shape, tone, label }, is_exception)
+    (Symbol { shape, tone, label: label.word() }, is_exception)
 }
 
 /// `peers` are those on the map, except the server. `release` must list all its machines.
@@ -53,15 +64,18 @@ pub fn overlay(release: &ReleaseOut, peers: &[PeerId]) -> Overlay {
     let mut overlay = Overlay::default();
     for machine in &release.machines {
         let (symbol, is_exception) = symbol(machine);
-        let caption = match symbol.label {
-            "reverted" => format!("back on {}", live_version(machine)),
-            "refused" => format!("stays on {}", live_version(machine)),
-            label if is_exception && machine.live_version.is_none() => label.to_owned(),
-            label if is_exception => format!("{} {label}", live_version(machine)),
+        let label = symbol.label;
+        let caption = match Label::of(machine) {
+            Label::Reverted => format!("back on {}", live_version(machine)),
+            Label::Refused => format!("stays on {}", live_version(machine)),
+            _ if is_exception && machine.live_version.is_none() => label.to_owned(),
+            _ if is_exception => format!("{} {label}", live_version(machine)),
             _ => live_version(machine),
         };
         overlay.marks.put(machine.id, Mark { symbol, caption, is_exception });
-        if symbol.label != "offline" && !overlay.legend.contains(&symbol) {
+        // The map has its own legend for these.
+        let is_absent = matches!(machine.verdict, VerdictState::Offline | VerdictState::Stopped);
+        if !is_absent && !overlay.legend.contains(&symbol) {
             overlay.legend.push(symbol);
         }
     }

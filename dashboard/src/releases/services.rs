@@ -1,11 +1,37 @@
-//! Groups names by their service, and judges each service as a whole.
+//! Groups names by their service, and merges their histories.
 
 use std::collections::BTreeMap;
 
-use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::releases::Note;
 use shared::format::printable;
 
+use super::history::{current_outcome, last_good};
 use super::{Tone, status};
+
+/// A name with its newest versions, newest first.
+pub type NameHistory<'a> = (&'a ReleaseOut, &'a [VersionOut]);
+
+/// One entry of a service's history: a version or candidate of one name, or a set.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Change {
+    /// Each `OWNER/NAME` with its version, sorted.
+    pub members: Vec<(String, u64)>,
+    pub is_candidate: bool,
+    /// RFC 3339.
+    pub at: String,
+    pub note: Note,
+    /// For a set, the worst of its members.
+    pub outcome: (Tone, String),
+}
+
+impl Change {
+    /// Is the same for all members of a set. Successive candidates share their numbers, and differ by their time.
+    pub fn key(&self) -> String {
+        format!("{:?} {}", self.members, if self.is_candidate { self.at.as_str() } else { "" })
+    }
+}
 
 /// Returns the name's service, if it has one. Machines may call that differently.
 pub fn of(release: &ReleaseOut) -> Option<String> {
@@ -22,18 +48,44 @@ pub fn gather(rows: &mut [&ReleaseOut]) {
     rows.sort_by_cached_key(|_| places.next());
 }
 
-/// Returns the health of the service that `name` belongs to. A failure of one name is a failure of the service, but a
-/// rollout that was aborted and reverted is not.
-pub fn health(all: &[ReleaseOut], name: &ReleaseOut) -> (Tone, &'static str) {
-    let judge = |release: &ReleaseOut| match release.total() {
-        // Unlike the counts, the list includes a held machine.
-        _ if release.machines.iter().any(|machine| machine.state == ReleaseState::Failed) => (Tone::Bad, "✕ Failing"),
-        _ if release.unstarted > 0 => (Tone::Wait, "Not started: a name is missing"),
-        _ if release.count(ReleaseState::Offline) > 0 => (Tone::Wait, "Unknown on offline machines"),
-        _ if release.open_stages().is_some() => (Tone::News, "Changing"),
-        total if total > 0 && release.count(ReleaseState::Live) == total => (Tone::Good, "✓ Healthy"),
-        _ if status(release).tone == Tone::Idle || release.total() == 0 => (Tone::Wait, "Unknown"),
-        _ => (Tone::News, "Changing"),
+/// Returns the changes of all `names`, newest first.
+pub fn history(names: &[NameHistory<'_>]) -> Vec<Change> {
+    let mut changes: Vec<_> = names.iter().copied().flat_map(changes_of).collect();
+    changes.sort_by_cached_key(|change| (change.key(), change.outcome.0));
+    changes.dedup_by_key(|change| change.key());
+    changes.sort_by(|one, other| other.at.cmp(&one.at));
+    changes
+}
+
+fn changes_of((release, versions): NameHistory<'_>) -> Vec<Change> {
+    let candidate = |number: u64, at: &str, note: &Note, outcome| {
+        let others = note.with.iter().map(|it| (it.name.clone(), it.version));
+        let mut members: Vec<_> = others.chain([(release.name(), number)]).collect();
+        members.sort();
+        let note = Note { with: Vec::new(), ..note.clone() };
+        Change { members, is_candidate: true, at: at.to_owned(), note, outcome }
     };
-    all.iter().filter(|other| other.services == name.services).map(judge).min().unwrap_or_else(|| judge(name))
+
+    let mut changes = Vec::new();
+    if let Some(stages) = release.open_stages() {
+        let now = status(release);
+        changes.push(candidate(stages.version, &release.changed_at, &release.note, (now.tone, now.marked())));
+    }
+    for version @ VersionOut { file, note, aborted, .. } in versions {
+        for rollout in aborted {
+            let (tone, word) =
+                if rollout.reason.is_some() { (Tone::Bad, "✕ Aborted") } else { (Tone::Idle, "Superseded") };
+            changes.push(candidate(file.version + 1, &rollout.started_at, &rollout.note, (tone, word.to_owned())));
+        }
+        let outcome = current_outcome(version, release);
+        changes.push(Change { is_candidate: false, ..candidate(file.version, &file.updated_at, note, outcome) });
+    }
+    changes
+}
+
+/// Returns the name and version whose rollback undoes the service's latest change. The server adds the rest of a set.
+/// A candidate is not undone this way, but aborted or discarded.
+pub fn rollback_target<'a>(names: &[NameHistory<'a>]) -> Option<(&'a ReleaseOut, u64)> {
+    let (release, versions) = names.iter().max_by_key(|(it, _)| (it.open_stages().is_some(), &it.changed_at))?;
+    if release.stages.is_some() { None } else { Some((release, last_good(versions)?)) }
 }

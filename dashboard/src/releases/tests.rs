@@ -1,17 +1,53 @@
 //! Tests of the words, order and stages in which releases are shown.
 
 use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::rollout::StagesOut;
+use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
+use grapevine_control::wire::wait::{Wait, WaitReason};
 use serde_json::{Value, json};
 
 use super::*;
 
+/// Returns the release state and the verdict of a machine, given either.
+fn states(word: &str, is_rolling_out: bool) -> (&str, &str) {
+    match word {
+        "unhealthy" => ("failed", word),
+        "stopped" => ("offline", word),
+        "unstarted" | "drifted" => ("live", word),
+        "blocked" => ("ready", word),
+        "failed" | "offline" | "live" => (word, word),
+        _ if is_rolling_out => (word, "rolling_out"),
+        "healthy" => (word, "live"),
+        _ => (word, "changing"),
+    }
+}
+
+/// Adds the verdict, as the server does.
+fn judged(release: ReleaseOut) -> ReleaseOut {
+    let rollout = release.stages.as_ref().map(|stages| match stages.state {
+        StagesState::Aborted => VerdictState::Aborted,
+        StagesState::Paused => VerdictState::Paused,
+        _ => VerdictState::RollingOut,
+    });
+    let machine = release.machines.iter().min_by_key(|it| it.verdict).map(|it| Concerned {
+        id: it.id,
+        name: it.name.clone(),
+        detail: it.error.as_ref().and_then(|error| error.lines().next()).map(str::to_owned),
+    });
+    let versions = release.machines.iter().filter_map(|it| it.live_version).collect();
+    let verdict = Verdict::new(release.machines.iter().map(|it| (it.verdict, it.held)), rollout);
+    ReleaseOut { verdict: Verdict { machine, versions, ..verdict }, ..release }
+}
+
 pub(crate) fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str, usize)>) -> ReleaseOut {
-    let counts: BTreeMap<_, _> = machines.iter().copied().collect();
+    let counts: BTreeMap<_, _> = machines.iter().map(|(word, count)| (states(word, false).0, *count)).collect();
     let each = machines.iter().flat_map(|(state, count)| (0..*count).map(move |number| (state, number)));
     let machine = |(state, number): (&&str, u32)| {
         let error = (*state == "failed")
             .then(|| format!("check: {}\noutput {number}", if number == 0 { "odd" } else { "bad" }));
-        json!({ "id": "ab".repeat(32), "name": format!("{state}-{number}"), "state": state, "live_version": 6, "error": error })
+        let name = format!("{state}-{number}");
+        let (state, verdict) = states(state, stages.is_some());
+        json!({ "id": "ab".repeat(32), "name": name, "state": state, "verdict": verdict, "live_version": 6, "error": error })
     };
     let stages = stages.map(|(state, stage)| {
         json!({
@@ -25,42 +61,44 @@ pub(crate) fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str
         "id": name, "owner_id": "ci", "filename": name, "version": 7, "changed_at": "", "note": {}, "stages": stages,
         "counts": counts, "machines": each.map(machine).collect::<Vec<_>>(),
     });
-    serde_json::from_str(&release.to_string()).unwrap()
+    judged(serde_json::from_str(&release.to_string()).unwrap())
 }
 
 #[test]
 fn names_that_need_attention_come_first_and_say_why() {
     let all = [
-        release("a", &[("live", 31), ("offline", 1)], None),
+        release("a", &[("live", 15), ("offline", 15)], None),
         release("b", &[("healthy", 5), ("ready", 27)], Some(("running", 3))),
         release("c", &[("downloading", 2), ("live", 1)], None),
         release("d", &[("healthy", 1), ("ready", 1)], Some(("paused", 2))),
         release("e", &[("failed", 1), ("live", 11)], Some(("aborted", 1))),
         release("f", &[("failed", 2), ("live", 1)], None),
-        release("g", &[("offline", 1)], None),
+        release("g", &[("stopped", 1)], None),
+        release("h", &[("live", 2)], None),
     ];
-    let line = |release: &&ReleaseOut| format!("{} | {}", status(release).headline, status(release).detail);
+    let line = |release: &&ReleaseOut| format!("{} | {}", status(release).marked(), status(release).detail);
     assert_eq!(
         matching(&all, "", false).iter().map(line).collect::<Vec<_>>(),
         [
-            "✕ Aborted; back on v7 | why · failed-0, on v6: check: odd",
+            "✕ Aborted; back on v6 | why · failed-0, on v6: check: odd",
             "✕ v7 failed on 2 of 3 | failed-0, on v6: check: odd",
+            "Live on 15 of 30 machines; 15 offline | offline-0, on v6",
             "Paused at stage 2 of 4 | passed on 1 of 2 so far · why",
-            "Downloading v7 | Live on 1 of 3",
-            "Every machine is offline | offline-0 is offline, on v6",
+            "Live on 0 of 1 machine; 1 stopped | stopped-0, on v6",
             "Rolling out, stage 3 of 4 | passed on 5 of 32 so far · at least 18 min 0 s left",
-            "✓ Live on 31 of 32 | offline-0 is offline, on v6",
+            "Downloading v7 | Live on 1 of 3",
+            "✓ Live on 2 of 2 | ",
         ]
     );
-    assert_eq!([matching(&all, "", true).len(), matching(&all, " CI/A", false).len()], [3, 1]);
+    assert_eq!([matching(&all, "", true).len(), matching(&all, " CI/A", false).len()], [5, 1]);
 }
 
 #[test]
 fn drift_needs_attention() {
-    let release = ReleaseOut { drifted: 1, ..release("a", &[("live", 2)], None) };
+    let release = ReleaseOut { drifted: 1, ..release("a", &[("drifted", 1), ("live", 1)], None) };
     let Status { tone, headline, .. } = status(&release);
-    assert_eq!((tone, headline.as_str()), (Tone::Wait, "Live on 2 of 2; drift on 1 machine"));
-    assert!(needs_attention(&release));
+    assert_eq!((tone, headline.as_str()), (Tone::Wait, "Drifted on 1 of 2 machines"));
+    assert!(release.verdict.needs_attention());
     assert_eq!(release.remark().unwrap(), "drift on 1 machine");
 }
 
@@ -143,13 +181,13 @@ fn abort_says_where_it_stopped_and_calls_the_later_stages_untouched() {
         (vec![Some(TrialOut::Rejected)], 3, "Stopped at live-0. The other two never ran it."),
         (vec![granted], 3, "Stopped after 1 machine. The other two never ran it."),
     ] {
-        assert_eq!(verdict(&aborted(&trials, total)).as_deref(), Some(expected));
+        assert_eq!(extent_of_abort(&aborted(&trials, total)).as_deref(), Some(expected));
     }
     for (failures, expected) in [(0, "Stopped before any machine ran it."), (1, "Stopped at a machine that has left.")]
     {
         let mut release = aborted(&[], 1);
         release.stages = release.stages.map(|stages| StagesOut { healthy: 0, failed: failures, ..stages });
-        assert!(verdict(&release).unwrap().starts_with(expected));
+        assert!(extent_of_abort(&release).unwrap().starts_with(expected));
     }
     assert_eq!(machine_label(&aborted(&[Some(TrialOut::Rejected)], 1).machines[0]), "refused");
     let release = aborted(&[failed], 5);
@@ -167,7 +205,7 @@ fn withdrawn_candidate_is_not_mistaken_for_the_version_that_took_its_number() {
 }
 
 #[test]
-fn names_of_a_service_are_adjacent_and_share_its_worst_health() {
+fn names_of_a_service_are_adjacent() {
     let of = |service: &str, release| ReleaseOut { services: vec![service.to_owned()], ..release };
     let all = [
         of("shop", release("code", &[("failed", 1), ("live", 1)], None)),
@@ -179,11 +217,71 @@ fn names_of_a_service_are_adjacent_and_share_its_worst_health() {
     let mut rows: Vec<_> = all.iter().collect();
     services::gather(&mut rows);
     assert_eq!(rows.iter().map(|row| &*row.id).collect::<Vec<_>>(), ["code", "env", "hosts", "posts", "pages"]);
-    let health = [3, 2, 4].map(|index| services::health(&all, &all[index]).1);
-    assert_eq!(health, ["✕ Failing", "✓ Healthy", "Unknown on offline machines"]);
-    let linked = [of("shop", ReleaseOut { unstarted: 2, ..release("code", &[("live", 2)], None) })];
-    assert_eq!(services::health(&linked, &linked[0]).1, "Not started: a name is missing");
-    assert_eq!(status(&linked[0]).headline, "Not started on 2 of 2");
+}
+
+#[test]
+fn held_sick_machine_is_unhealthy() {
+    let mut sick = release("a", &[("unhealthy", 1), ("live", 2)], None);
+    sick.machines[0].held = true;
+    let sick = judged(sick);
+    assert_eq!([status(&sick).marked(), Status::of(&sick.verdict).marked()], ["✕ Unhealthy on 1 held machine"; 2]);
+    assert_eq!(machine_label(&sick.machines[0]), "unhealthy");
+}
+
+#[test]
+fn unstarted_service_names_what_it_lacks_and_is_live_nowhere() {
+    let mut release = release("a", &[("unstarted", 30)], None);
+    release.verdict.missing.insert("ci/env".to_owned());
+    assert_eq!(status(&release).headline, "Not started on 30 of 30 machines; it lacks ci/env");
+    assert_eq!(tally(&overall_counts(&release)), "30 not started");
+    assert_eq!(map::lines(&release), ["30 not started on v6"]);
+}
+
+#[test]
+fn promoted_candidate_is_live_before_its_machines_report_the_version() {
+    let mut release = release("a", &[("healthy", 5)], None);
+    release.machines[0].runs_candidate = true;
+    assert_eq!(status(&release).marked(), "✓ Live on 5 of 5");
+    assert_eq!(tally(&overall_counts(&release)), "5 live");
+    assert_eq!(map::lines(&release), ["5 live on v6"]);
+}
+
+#[test]
+fn blocked_rollout_names_the_machines_and_promises_no_time() {
+    let mut release = release("a", &[("blocked", 2)], Some(("running", 1)));
+    let machines = ["web-10", "web-2"].map(str::to_owned).into();
+    release.verdict.wait = Some(Wait { reason: WaitReason::Drained, machines });
+    assert_eq!(status(&release).headline, "Blocked at stage 1 of 4");
+    assert_eq!(status(&release).explanation(), "Blocked by web-2, web-10 (drained) · passed on 0 of 2 so far");
+}
+
+#[test]
+fn set_is_one_entry_of_the_history_and_is_rolled_back_as_one() {
+    let version = |number: u64, at: &str, other: Option<(&str, u64)>| -> VersionOut {
+        let with = Vec::from_iter(other.map(|(name, version)| json!({ "name": name, "version": version })));
+        let version = json!({
+            "id": "f", "filename": "f", "owner_id": "ci", "version": number, "size_bytes": 1, "content_type": "",
+            "content_hash": "", "created_at": "", "updated_at": at, "with": with, "last_good": other.is_none(),
+        });
+        serde_json::from_str(&version.to_string()).unwrap()
+    };
+    let certs = [version(7, "4", Some(("ci/key", 7))), version(6, "3", Some(("ci/key", 6))), version(5, "1", None)];
+    let keys = [version(7, "4", Some(("ci/cert", 7))), version(6, "3", Some(("ci/cert", 6))), version(5, "2", None)];
+    let cert = release("cert", &[("live", 1)], None);
+    let key = release("key", &[("failed", 1)], None);
+
+    let changes = services::history(&[(&cert, &certs), (&key, &keys)]);
+    let sizes: Vec<_> = changes.iter().map(|it| (it.at.as_str(), it.members.len())).collect();
+    assert_eq!(sizes, [("4", 2), ("3", 2), ("2", 1), ("1", 1)]);
+    assert_eq!(changes[0].outcome.0, Tone::Bad);
+
+    assert_eq!(history::undone_sets(&certs, 5).unwrap(), "This undoes a set: ci/key also returns to v5.");
+    assert_eq!(history::undone_sets(&certs, 7), None);
+    assert!(history::undone_sets(&certs, 2).unwrap().starts_with("Any names"));
+
+    let open = release("key", &[("ready", 1)], Some(("running", 1)));
+    assert_eq!(services::rollback_target(&[(&cert, &certs)]), Some((&cert, 5)));
+    assert_eq!(services::rollback_target(&[(&open, &keys), (&cert, &certs)]), None);
 }
 
 #[test]

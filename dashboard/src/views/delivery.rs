@@ -3,7 +3,7 @@
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use leptos::prelude::*;
 use shared::format::printable;
-use shared::wire::fleet::{RolloutCounts, RolloutState};
+use shared::wire::fleet::{MachineCounts, RolloutCounts, RolloutState};
 
 use super::table::{headers, labelled_cell};
 use crate::{format, model, route};
@@ -59,16 +59,25 @@ pub fn row(machine: &DeliveryMachine, size_bytes: u64) -> AnyView {
 }
 
 /// Renders a list item that links to a delivery.
-pub fn item(delivery: &DeliveryOut) -> AnyView {
+pub fn item(delivery: &DeliveryOut, roster: &MachineCounts) -> AnyView {
     let href = delivery.id.parse().ok().map(|file| route::rollout(&file));
     view! {
         <li>
             <a class="name" href=href>{delivery.filename.clone()}</a>
             <span class="muted">{file_facts(delivery)}</span>
-            <p class="state-mark" data-outcome=outcome(&delivery.counts)>{model::rollout::summary(&delivery.counts)}</p>
+            <p class="state-mark" data-outcome=outcome(&delivery.counts)>{beside_roster(&delivery.counts, roster)}</p>
         </li>
     }
     .into_any()
+}
+
+/// A delivery counts a stopped machine as offline, which would contradict the roster.
+fn beside_roster(counts: &RolloutCounts, roster: &MachineCounts) -> String {
+    if counts.offline == 0 || roster.stopped == 0 {
+        return model::rollout::summary(counts);
+    }
+    let word = if roster.offline == 0 { "stopped" } else { "offline or stopped" };
+    format!("{}, {} {word}", model::rollout::summary(&RolloutCounts { offline: 0, ..*counts }), counts.offline)
 }
 
 fn file_facts(delivery: &DeliveryOut) -> String {

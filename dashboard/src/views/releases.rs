@@ -3,13 +3,14 @@
 use grapevine_control::wire::deploy_report::Definition;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, page_of};
 use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::verdict::Verdict;
 use leptos::prelude::*;
 use shared::format::{age, printable};
 
 use super::list;
 use super::table::headers;
 use crate::releases::stages::{self, Remaining, StageBox};
-use crate::releases::{self, Status, Tone, has_failed_trial, live_version, named, qualified, state_label, tally};
+use crate::releases::{self, Status, Tone, has_failed_trial, live_version, named, qualified, tally};
 use crate::route;
 
 /// Above this number of machines, a bar replaces their cells.
@@ -20,7 +21,7 @@ const MAX_LABELLED: usize = 16;
 const MAX_GROUPS: usize = 10;
 
 /// Returns the seconds since an RFC 3339 time.
-type Age = fn(&str) -> u64;
+pub(super) type Age = fn(&str) -> u64;
 
 /// `rows` come from [`row`] and [`service_row`].
 pub fn table(rows: AnyView) -> AnyView {
@@ -34,12 +35,13 @@ pub fn table(rows: AnyView) -> AnyView {
 }
 
 /// Renders the row that precedes the names of a service.
-pub fn service_row(service: &str, (tone, health): (Tone, &'static str)) -> AnyView {
+pub fn service_row(service: &str, verdict: Option<&Verdict>) -> AnyView {
+    let status = verdict.map(Status::of);
     view! {
         <tr class="service" data-testid="service-row">
             <th scope="row" colspan="5">
-                <span class="muted">"Service "</span><span class="name">{service.to_owned()}</span>" "
-                <strong data-tone=tone.name()>{health}</strong>
+                <span class="muted">"Service "</span><a class="name" href=route::service(service)>{printable(service)}</a>" "
+                {status.map(|status| view! { <strong data-tone=status.tone.name()>{status.marked()}</strong> })}
             </th>
         </tr>
     }
@@ -47,13 +49,13 @@ pub fn service_row(service: &str, (tone, health): (Tone, &'static str)) -> AnyVi
 }
 
 pub fn row(release: &ReleaseOut, age_s: Age) -> AnyView {
-    let counts: Vec<_> = release.counts.iter().map(|(state, count)| (state_label(*state), *count)).collect();
-    let Status { tone, headline, detail } = releases::status(release);
+    let counts = releases::overall_counts(release);
+    let status = releases::status(release);
     view! {
         <tr data-testid="release-row" class:member=!release.services.is_empty()>
             <th scope="row">{link(release)}{kind(release)}</th>
             <td>{versions(release)}</td>
-            <td class="reason"><strong data-tone=tone.name()>{headline}</strong>" "<small class="muted">{detail}</small></td>
+            <td class="reason"><strong data-tone=status.tone.name()>{status.marked()}</strong>" "<small class="muted">{status.explanation()}</small></td>
             <td class="reason">{cells(&counts, release.total())}</td>
             <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
         </tr>
@@ -80,17 +82,24 @@ pub fn versions(release: &ReleaseOut) -> AnyView {
     view! { {format!("v{}", release.version)}<span data-tone="new">{next}</span> }.into_any()
 }
 
-/// Renders one large sentence, and the details below it. Those leave out an error that the page `shows_errors` of anyway.
+/// Renders one large sentence, and the details below it. A page that `shows_errors` also shows who blocks a change, so the
+/// details repeat neither.
 pub fn status(release: &ReleaseOut, shows_errors: bool) -> AnyView {
-    let Status { tone, headline, detail } = releases::status(release);
+    let status = releases::status(release);
+    let tone = status.tone;
+    let headline = status.marked();
     let is_explained = match release.stages {
         Some(_) => release.open_stages().is_none() && has_failed_trial(release),
-        None => tone == Tone::Bad,
+        None => tone == Tone::Bad && release.machines.iter().any(|machine| machine.error.is_some()),
     };
-    let detail =
-        if shows_errors && is_explained { releases::remarks(release).collect::<Vec<_>>().join(" · ") } else { detail };
-    let (lead, state) = match releases::verdict(release) {
-        Some(verdict) => (verdict, Some(headline)),
+    let detail = match (shows_errors, is_explained) {
+        (true, true) => releases::remarks(release),
+        (true, false) => status.detail,
+        (false, _) => status.explanation(),
+    };
+
+    let (lead, state) = match releases::extent_of_abort(release) {
+        Some(extent) => (extent, Some(headline)),
         None => (headline, None),
     };
     let lead_tone = state.is_none().then(|| tone.name());
@@ -230,7 +239,10 @@ pub fn remark(release: &ReleaseOut) -> Option<AnyView> {
 }
 
 fn state(machine: &ReleaseMachine) -> AnyView {
-    let label = releases::machine_label(machine);
+    marked_word(releases::machine_label(machine))
+}
+
+pub(super) fn marked_word(label: &'static str) -> AnyView {
     view! { <span class="cell-key"><span><i data-cell=label></i>{label}</span></span> }.into_any()
 }
 

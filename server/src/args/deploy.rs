@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::TypedValueParser as _;
-use grapevine_base::flag_values::{path, seconds};
+use grapevine_base::flag_values::{path, remote_path, seconds};
 use grapevine_base::names::QualifiedName;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
 use grapevine_deploy::deploy::target::{HealthCheck, Lack, Source, Target};
@@ -34,6 +34,8 @@ const ONLY_IN_FLEET: &str = "a selector works only in the fleet configuration; s
 pub(crate) struct Fleet<'a> {
     pub(crate) labels: &'a Labels,
     pub(crate) file: &'a str,
+    /// Whether a server reads the table for the machine. The server's own files and users must then play no part.
+    pub(crate) is_remote: bool,
 }
 
 /// Each deployment of a table gets a copy of the reason why it waits.
@@ -132,6 +134,10 @@ impl<'a> Reader<'a> {
         Ok(if applies { reader } else { Self { fleet, existence: Existence::Ignored } })
     }
 
+    fn is_remote(self) -> bool {
+        self.fleet.is_some_and(|fleet| fleet.is_remote)
+    }
+
     fn matches(self, value: &Value) -> Result<bool, String> {
         Ok(self.fleet.ok_or(ONLY_IN_FLEET)?.labels.has_all(&selector(value)?))
     }
@@ -140,6 +146,7 @@ impl<'a> Reader<'a> {
     fn resolve(self, text: &str) -> Result<PathBuf, String> {
         match self.fleet {
             Some(_) if !text.starts_with('/') => Err(format!("expected an absolute path, not {text:?}")),
+            Some(fleet) if fleet.is_remote => Ok(remote_path(text)?.components().collect()),
             Some(_) | None => absolute(text),
         }
     }
@@ -149,6 +156,12 @@ impl<'a> Reader<'a> {
         if self.existence == Existence::Ignored {
             return Ok(Program { path, args });
         }
+        if self.is_remote() {
+            // Only the machine can tell a path with a space from a command line, which is far more common.
+            let has_arguments = path.to_string_lossy().contains(' ') && (path.is_relative() || !value.is_array());
+            return if has_arguments { Err(AS_LIST.to_owned()) } else { Ok(Program { path, args }) };
+        }
+
         let located = match executable::check(&path) {
             Ok(()) => std::path::absolute(executable::locate(&path).unwrap_or(path)).map_err(|it| it.to_string())?,
             Err(ProgramError::NotFound | ProgramError::Interpreter(_)) if self.existence == Existence::Optional => path,
@@ -186,8 +199,10 @@ impl<'a> Reader<'a> {
 
     /// Reads all remaining keys. `keys` lists the valid ones.
     fn deployment(self, mut table: Table, commands: Commands, keys: &str) -> Result<Target, String> {
-        let id_of = |value: &Value, look_up| {
-            if self.existence == Existence::Required { id(value, look_up) } else { text_of(value).map(|_| 0) }
+        let id_of = |value: &Value, look_up| match self.existence {
+            Existence::Required if self.is_remote() => text_of(value).map(|text| placeholder_id(&text)),
+            Existence::Required => id(value, look_up),
+            Existence::Optional | Existence::Ignored => text_of(value).map(|_| 0),
         };
         let name = field(&mut table, "name", qualified_name)?;
         let path = field(&mut table, "path", |value| self.resolve(link_path(string(value)?)?))?;
@@ -250,9 +265,19 @@ pub(super) fn conflict(tables: impl IntoIterator<Item = Vec<Target>>) -> Option<
 
 /// Returns an error message if `target` would wait for a name that none of `deployments` has.
 pub(crate) fn endless_wait(target: &Target, deployments: &[Target]) -> Option<String> {
+    endless_wait_among(target, deployments, |_| true)
+}
+
+/// Like [`endless_wait`], where `deployments` may lack the names that are not visible.
+pub(crate) fn endless_wait_among(
+    target: &Target,
+    deployments: &[Target],
+    is_visible: impl Fn(&QualifiedName) -> bool,
+) -> Option<String> {
     let is_deployed =
         |name: &QualifiedName| deployments.iter().any(|other| other.name() == name && other.removal.is_none());
-    let awaited = target.after.iter().find(|name| target.removal.is_none() && !is_deployed(name))?;
+    let awaited =
+        target.after.iter().find(|name| target.removal.is_none() && is_visible(name) && !is_deployed(name))?;
     Some(format!("after: {} waits for {awaited}, which this machine does not deploy", target.name()))
 }
 
@@ -268,6 +293,12 @@ fn qualified_name(value: &Value) -> Result<QualifiedName, String> {
 fn selector(value: &Value) -> Result<Labels, String> {
     let labels: Vec<_> = items(value).iter().map(string).collect::<Result<_, _>>()?;
     labels.join(",").parse().map_err(|error| format!("{error}"))
+}
+
+/// Returns a table's valid selectors: that of `labels`, and that of `canary`. No other key depends on a machine's labels.
+pub(crate) fn selectors(value: &Value) -> [Option<Labels>; 2] {
+    let mut table = table_of(value).unwrap_or_default();
+    ["labels", "canary"].map(|key| field(&mut table, key, selector).ok().flatten())
 }
 
 /// Describes two paths of which one contains the other.
@@ -343,6 +374,12 @@ fn id(value: &Value, look_up: impl Fn(&str) -> Option<u32>) -> Result<u32, Strin
     // `chown` reads the highest ID as "unchanged".
     let found = look_up(&text).or_else(|| text.parse().ok()).filter(|id| *id != u32::MAX);
     found.ok_or_else(|| format!("{text:?} does not exist on this machine"))
+}
+
+/// Stands for the ID of another machine's user or group, so that definitions can be compared.
+fn placeholder_id(name: &str) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+    u32::from_le_bytes([a, b, c, d])
 }
 
 /// Requires quotes, because TOML reads `644` as a decimal number.

@@ -1,17 +1,20 @@
 //! The flags of `grapevine machines`.
 
+use std::time::Duration;
+
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use grapevine_base::flag_values::duration;
 use shared::wire::labels::Labels;
 
 use crate::args::ServerFlags;
-use crate::args::values::message;
+use crate::args::values::{DEFAULT_WAIT, message};
 
 /// Arguments of `grapevine machines`. Flags other than the filter are global, so that they also work after a subcommand.
 #[derive(Debug, Clone, Args)]
 #[command(mut_args(|arg| if arg.get_id() == "label" { arg } else { arg.global(true) }))]
 pub struct Machines {
-    /// Print JSON: an array of machines, or the machine that was held or forgotten.
+    /// Print JSON: an array of machines, or the machine that was held, drained or forgotten.
     #[arg(long, env = "GRAPEVINE_MACHINES_JSON")]
     pub json: bool,
     /// List only the machines that have this label (repeatable).
@@ -41,6 +44,22 @@ pub enum MachineAction {
     /// End a machine's hold. It catches up in its turn.
     #[command(after_help = "Examples:\n  grapevine machines unhold web-3")]
     Unhold(MachineName),
+    /// Take a machine out of service for a reboot or repair. It waits for its services' turns, and keeps them until `undrain`.
+    #[command(after_help = "Examples:\n  grapevine machines drain web-3 --wait")]
+    Drain(DrainFlags),
+    /// Return a drained machine to service once it is healthy, or withdraw a drain that is waiting.
+    #[command(after_help = "Examples:\n  grapevine machines undrain web-3 --wait")]
+    Undrain(DrainFlags),
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DrainFlags {
+    #[command(flatten)]
+    pub machine: MachineName,
+    /// Wait until the machine has obeyed, for up to DURATION (5m if omitted). Exit statuses are those of `push`.
+    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
+          env = "GRAPEVINE_WAIT")]
+    pub wait: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -10,6 +10,7 @@ use crate::args::machines::Machines;
 use crate::args::names::{Diff, History, List, Promote, Pull, Remove, Rollback};
 use crate::args::push::Push;
 use crate::args::republish::Republish;
+use crate::args::restart::Restart;
 use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
 use crate::args::status::Status;
 use crate::args::trace::Trace;
@@ -57,9 +58,9 @@ fn connection(command: &mut Command) -> Option<(&mut Endpoint, &ClientFlags)> {
         )
         | Command::Promote(Promote { common, .. })
         | Command::Rollback(Rollback { common, .. }) => Some((&mut common.server.url, &common.server.client)),
-        Command::Status(Status { server, .. }) | Command::Machines(Machines { server, .. }) => {
-            Some((&mut server.url, &server.client))
-        }
+        Command::Restart(Restart { server, .. })
+        | Command::Status(Status { server, .. })
+        | Command::Machines(Machines { server, .. }) => Some((&mut server.url, &server.client)),
         Command::Watch(Watch { url, calling, .. })
         | Command::Trace(Trace { url, calling, .. })
         | Command::Republish(Republish { url, calling, .. }) => Some((url, calling)),

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::Args;
 use grapevine_base::flag_values::path;
 use grapevine_base::names::Name;
+use grapevine_client::publish::push::STDIO;
+use grapevine_control::wire::set::MAX_MEMBERS;
 use grapevine_tree::exclude::Exclude;
 use shared::wire::labels::Labels;
 
@@ -25,10 +27,15 @@ pub struct Push {
     /// user's `OWNER/NAME`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_PUSH_NAME")]
     pub name: Option<Name>,
+    /// Also publish PATH under NAME, as one set (repeatable). A set has one rollout and one restart per machine, and fails
+    /// and rolls back as a whole. It needs a policy, and names that exist. Each name keeps its readers.
+    #[arg(long, value_name = "NAME=PATH", value_parser = member, env = "GRAPEVINE_PUSH_WITH")]
+    pub with: Vec<(Name, PathBuf)>,
     /// Message for the history, of at most 1,000 bytes.
     #[arg(short, long, value_name = "TEXT", value_parser = message, allow_hyphen_values = true, env = "GRAPEVINE_MESSAGE")]
     pub message: Option<String>,
-    /// Show the differences from the latest version, and publish nothing. The changes are still uploaded.
+    /// Show the differences from the latest version, and publish nothing. The changes are still uploaded. Also validate a
+    /// fleet configuration, and list its effects.
     #[arg(long, env = "GRAPEVINE_DRY_RUN")]
     pub dry_run: bool,
     /// Deliver the name only to machines that have all these labels, such as role=db,env=prod (repeatable). Later
@@ -70,6 +77,31 @@ pub struct Push {
     pub common: NameFlags,
 }
 
+impl Push {
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        let paths = self.with.iter().map(|(_, path)| path).chain([&self.path]);
+        if self.with.len() >= MAX_MEMBERS {
+            Some(format!("a set has at most {MAX_MEMBERS} names"))
+        } else if !self.with.is_empty() && self.readers.iter().any(|labels| !labels.is_empty()) {
+            Some("--readers cannot be combined with --with, because each name of a set keeps its readers".to_owned())
+        } else if paths.filter(|path| path.as_os_str() == STDIO).count() > 1 {
+            Some("only one name of a set can come from standard input".to_owned())
+        } else {
+            self.waiting.validation_error()
+        }
+    }
+}
+
 fn expected_version(text: &str) -> Result<u64, String> {
     if text.trim() == "0" { Ok(0) } else { version(text).map(|version| version.0).map_err(|error| error.to_string()) }
+}
+
+/// The shell expands no `~` after an equals sign, unless the name looks like a variable.
+fn member(text: &str) -> Result<(Name, PathBuf), String> {
+    let (name, path) = text
+        .split_once('=')
+        .filter(|(_, path)| !path.is_empty())
+        .ok_or("expected NAME=PATH, such as shop.env=./env")?;
+    let at_home = path.strip_prefix("~/").zip(std::env::home_dir()).map(|(rest, home)| home.join(rest));
+    Ok((name.parse::<Name>().map_err(|error| error.to_string())?, at_home.unwrap_or_else(|| path.into())))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use grapevine_base::flag_values::duration;
+use grapevine_client::wait::quorum::Quorum;
 use shared::ids::Version;
 
 use crate::args::ServerFlags;
@@ -13,10 +14,16 @@ use crate::args::values::{DEFAULT_WAIT, version};
 /// Arguments of `grapevine status`.
 #[derive(Debug, Clone, Args)]
 pub struct Status {
-    /// File ID, name or `OWNER/NAME`. Several files with that name are listed with their IDs. Defaults to all
-    /// visible files.
+    /// File ID, name or `OWNER/NAME`. Several files with that name are listed with their IDs. If there is
+    /// none, it may name a service. Defaults to all visible files.
     #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
     pub file: Option<String>,
+    /// Show this service instead. Succeeds if it is started, current and healthy on every machine, and all are online.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_SERVICE")]
+    pub service: Option<String>,
+    /// Succeed if this many of the expected machines are done, such as 95% or 3.
+    #[arg(long, value_name = "SHARE", env = "GRAPEVINE_STATUS_MIN")]
+    pub min: Option<Quorum>,
     /// Wait for completion, for up to DURATION (5m if omitted). The wait continues through failures, which machines may
     /// retry, and server restarts. With FILE it stays on one version; without, it includes later uploads.
     #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
@@ -29,7 +36,7 @@ pub struct Status {
     /// unknown.
     #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY")]
     pub accept_legacy: bool,
-    /// Print JSON: the rollout of FILE, or an array with the counts of every file.
+    /// Print JSON: the rollout of FILE, the service, or an array with the counts of every file.
     #[arg(long, env = "GRAPEVINE_STATUS_JSON")]
     pub json: bool,
     #[command(flatten)]
@@ -38,6 +45,9 @@ pub struct Status {
 
 impl Status {
     pub(crate) fn validation_error(&self) -> Option<String> {
+        if self.service.is_some() && self.file.is_some() {
+            return Some("give either a FILE or --service".to_owned());
+        }
         (self.version.is_some() && self.file.is_none()).then(|| "--version requires a FILE".to_owned())
     }
 }

@@ -14,17 +14,28 @@ use crate::args::republish::Republish;
 use crate::args::status::Status;
 use crate::args::trace::Trace;
 use crate::args::watch::Watch;
-use crate::commands::connection::{client, follow};
-use crate::commands::{BadInput, connection, load_trust_roots};
+use crate::commands::connection::{classify_order, client, follow};
+use crate::commands::{BadInput, load_trust_roots, operate};
 use crate::output::Output;
 
 pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
-    let Status { file, wait: limit, version, accept_legacy, json, server } = flags;
+    let Status { file, service, min, wait: limit, version, accept_legacy, json, server } = flags;
     let client = client(server)?;
-    let wait = Wait::start(&client, Terms { limit, accept_legacy, ..Terms::default() });
+    let terms = Terms { limit, min, accept_legacy, ..Terms::default() };
+    let wait = Wait::start(&client, terms);
+    if let Some(name) = service {
+        return operate::status(&wait, terms, wait.service(&name).await.map_err(classify)?, json).await;
+    }
+
     let mut out = Output::default();
     let matches = match &file {
-        Some(file) => Some(wait.matches(file).await.map_err(classify)?),
+        Some(file) => match wait.matches(file).await {
+            Err(unknown @ ClientError::Unresolved(_)) if version.is_none() => {
+                let service = wait.service(file).await.map_err(|_no_service| classify(unknown))?;
+                return operate::status(&wait, terms, service, json).await;
+            }
+            found => Some(found.map_err(classify)?),
+        },
         None => None,
     };
 
@@ -63,9 +74,11 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
         }
         Some(MachineAction::Hold { machine: MachineName { name }, message }) => {
             let held = machines::set_hold(&client, &name, Some(HoldIn { message })).await;
-            let machine = held.map_err(|error| classify_hold(error).context(format!("failed to hold {name:?}")))?;
+            let machine = held.map_err(|error| classify_order(error).context(format!("failed to hold {name:?}")))?;
             machines::print_hold(&machine, flags.json, &mut out)?;
         }
+        Some(MachineAction::Drain(drain)) => operate::drain(&client, drain, true, flags.json).await?,
+        Some(MachineAction::Undrain(drain)) => operate::drain(&client, drain, false, flags.json).await?,
         Some(MachineAction::Unhold(MachineName { name })) => {
             let ended = machines::set_hold(&client, &name, None).await;
             let machine = ended.map_err(|error| classify(error).context(format!("failed to unhold {name:?}")))?;
@@ -111,9 +124,4 @@ fn classify(error: ClientError) -> anyhow::Error {
         ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
         error => error.into(),
     }
-}
-
-/// Also marks a machine that cannot obey, and a reason that is too long.
-fn classify_hold(error: ClientError) -> anyhow::Error {
-    if matches!(error, ClientError::Unresolved(_)) { classify(error) } else { connection::classify(error.into()) }
 }

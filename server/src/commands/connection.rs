@@ -7,6 +7,7 @@ use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_base::shutdown::StopSignals;
 use grapevine_client::client::Client;
+use grapevine_client::error::ClientError;
 use grapevine_client::publish::Session;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
@@ -56,4 +57,12 @@ pub(super) async fn address(flags: &NameFlags, name: Name, access: Access) -> an
 
 pub(super) fn classify(error: PublishError) -> anyhow::Error {
     if error.is_bad_input() { BadInput::Publish(error).into() } else { error.into() }
+}
+
+/// Marks an unknown machine or service, and an order that it cannot obey, as a usage error.
+pub(super) fn classify_order(error: ClientError) -> anyhow::Error {
+    match error {
+        ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
+        error => classify(error.into()),
+    }
 }

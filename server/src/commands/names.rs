@@ -14,7 +14,7 @@ use grapevine_client::wait::verdict::{Terms, Verdict};
 use grapevine_client::wait::{Subject, Wait};
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::publication::{PublishOut, PushReport};
-use grapevine_control::wire::releases::DiffOut;
+use grapevine_control::wire::releases::DryRunReport;
 use grapevine_tree::pack::ScanOptions;
 use shared::wire::labels::Labels;
 use tracing::warn;
@@ -49,12 +49,42 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
         readers,
         empty_readers: flags.empty_readers,
     };
-    if flags.dry_run {
-        let (name, diff) = session.preview(request).await.map_err(classify)?;
-        return show_diff(&name, &diff, false, common.json);
+
+    let mut others = Vec::new();
+    for (name, path) in flags.with {
+        let (session, name) = address(&common, name, Access::Publish).await?;
+        others.push((session, PushRequest { path, name: Some(name), if_version: None, ..request.clone() }));
     }
-    let published = session.publish(request).await.map_err(classify)?;
+
+    if flags.dry_run {
+        return dry_run(&session, request, others, common.json).await;
+    }
+    let published =
+        if others.is_empty() { session.publish(request).await } else { session.publish_set(request, others).await };
+    let published = published.map_err(classify)?;
     report_pushed(&session, published, &waiting, common.json).await
+}
+
+/// Prints nothing until every name has passed, so that a failure is the only JSON document.
+async fn dry_run(
+    session: &Session,
+    request: PushRequest,
+    others: Vec<(Session, PushRequest)>,
+    json: bool,
+) -> anyhow::Result<()> {
+    let first = session.preview(request).await.map_err(classify)?;
+    let mut rest = Vec::new();
+    for (session, request) in others {
+        rest.push(session.preview(request).await.map_err(classify)?);
+    }
+
+    let mut out = Output::default();
+    if json {
+        let report = |(name, diff): (Name, _)| DryRunReport { name: name.to_string(), diff, with: Vec::new() };
+        let with = rest.into_iter().map(report).collect();
+        return Ok(print::json(&DryRunReport { with, ..report(first) }, &mut out)?);
+    }
+    Ok([first].iter().chain(&rest).try_for_each(|(name, diff)| print_diff(name, diff, false, &mut out))?)
 }
 
 pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
@@ -75,12 +105,9 @@ pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Resul
     let (session, name) = address(&common, name, Access::Existing).await?;
     let [from, to] = [from, to].map(|version| version.map(|version| version.0));
     let diff = session.diff(&name, from, to).await.map_err(classify)?;
-    show_diff(&name, &diff, !io::stdout().is_terminal(), common.json)
-}
-
-fn show_diff(name: &Name, diff: &DiffOut, as_patch: bool, json: bool) -> anyhow::Result<()> {
     let mut out = Output::default();
-    Ok(if json { print::json(diff, &mut out) } else { print_diff(name, diff, as_patch, &mut out) }?)
+    let as_patch = !io::stdout().is_terminal();
+    Ok(if common.json { print::json(&diff, &mut out) } else { print_diff(&name, &diff, as_patch, &mut out) }?)
 }
 
 /// Links to the dashboard, and reports a version or the rollout that has begun instead.
@@ -145,13 +172,17 @@ async fn report(
         published.file.peers_reached = Some(subject.delivery.counts.reached);
         published.file.peers_holding = Some(subject.delivery.counts.holding);
     }
+    let mut companions = Vec::new();
+    if is_delivery && verdict.is_ok() {
+        verdict = follow_companions(&wait, &mut published.with, &mut companions).await;
+    }
     let mut out = Output::default();
     let printed = if json {
         // A script needs the version that was published, even if the wait has failed.
         published.stages = subject.delivery.stages.take();
         print::json(&PushReport { published, wait: (!subject.is_stale).then_some(subject.delivery) }, &mut out)
     } else if is_delivery {
-        print::delivery(&subject.delivery, &mut out)
+        [subject.delivery].iter().chain(&companions).try_for_each(|delivery| print::delivery(delivery, &mut out))
     } else if subject.unpromoted().is_some() {
         subject.print(false, &mut out)
     } else if limit.is_none() {
@@ -162,6 +193,23 @@ async fn report(
     // A closed pipe normally means status 0, which must not hide the verdict.
     verdict?;
     Ok(printed?)
+}
+
+/// Waits for the other members of a set, which further machines may deploy, and collects their `deliveries`.
+async fn follow_companions(
+    wait: &Wait<'_>,
+    others: &mut [PublishOut],
+    deliveries: &mut Vec<DeliveryOut>,
+) -> anyhow::Result<()> {
+    for other in others {
+        let subject = wait.follow_companion(other).await?;
+
+        other.stages.clone_from(&subject.delivery.stages);
+        other.file.rollout = Some(subject.delivery.counts);
+        deliveries.push(subject.delivery.clone());
+        wait.verdict(&subject)?;
+    }
+    Ok(())
 }
 
 async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {

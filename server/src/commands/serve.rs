@@ -52,6 +52,7 @@ use crate::commands::{
     BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, demo, gossip_config, https, listen,
     load_trust_roots, membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
 };
+use crate::config::fleet::preview::PREDICTOR;
 
 /// Shutdown timeout for the bridge, which only has pending waits to cancel.
 const BRIDGE_STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -125,7 +126,7 @@ pub(super) async fn run(
         tasks: tasks.clone(),
     };
     let announcer = notifier.start(&state, rollout_changes, bound, &monitor);
-    let router = announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor));
+    let router = PREDICTOR.serve(announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor)));
     demo::prepare(&router, &store, &supervisor).await?;
     log_ready(scheme, bound, &advice);
     listener::start(listener, router, limits, certificate, &tasks);

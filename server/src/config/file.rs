@@ -105,14 +105,19 @@ impl<'a> ConfigFile<'a> {
 /// Fails with a line number and a reason. The error's `Display` would quote the line, which may contain a secret.
 pub(super) fn parse(text: &str) -> Result<Table, (usize, String)> {
     let line_at = |offset: usize| text.get(..offset).map_or(1, |before| before.split('\n').count());
-    // One of these precedes each item.
-    let starts = [TokenKind::Dot, TokenKind::Equals, TokenKind::Comma, TokenKind::LeftSquareBracket];
-    if let Some(token) = Source::new(text).lex().filter(|token| starts.contains(&token.kind())).nth(MAX_ITEMS) {
-        return Err((line_at(token.span().start()), format!("the file has more than {MAX_ITEMS} keys and values")));
+    if let Some(offset) = item_offsets(text).nth(MAX_ITEMS) {
+        return Err((line_at(offset), format!("the file has more than {MAX_ITEMS} keys and values")));
     }
     text.parse().map_err(|error: toml::de::Error| {
         (error.span().map_or(1, |span| line_at(span.start)), error.message().replace('\n', "; "))
     })
+}
+
+/// Finds the keys, values, arrays and tables without parsing them.
+pub(super) fn item_offsets(text: &str) -> impl Iterator<Item = usize> {
+    // One of these precedes each item.
+    let starts = [TokenKind::Dot, TokenKind::Equals, TokenKind::Comma, TokenKind::LeftSquareBracket];
+    Source::new(text).lex().filter(move |token| starts.contains(&token.kind())).map(|token| token.span().start())
 }
 
 /// Converts a TOML value to argument values, rejecting types that would be misread as text.

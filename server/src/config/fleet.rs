@@ -1,9 +1,12 @@
 //! Reads a fleet configuration: a directory whose `*.toml` files contain only `[[peer.service]]` and `[[peer.deploy]]`
 //! tables.
 
+use std::borrow::Borrow;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use grapevine_base::names::QualifiedName;
 use grapevine_base::text;
 use grapevine_deploy::deploy::definitions::{Definitions, Reader};
 use grapevine_deploy::deploy::target::Target;
@@ -17,12 +20,18 @@ use crate::config::file;
 use crate::config::keys::{dotted, normalise};
 use crate::config::lines::Lines;
 
+mod archive;
+pub(crate) mod preview;
+
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_TOTAL_BYTES: u64 = 4 << 20;
 /// Number of problems that are reported.
 const MAX_PROBLEMS: usize = 10;
 /// The extensions that say that a file's tables are not meant to apply.
 const INACTIVE: [&str; 5] = ["bak", "disabled", "example", "md", "orig"];
+const NO_DIRECTORY: &str = "the fleet configuration must be a directory of *.toml files";
+/// Pushing the wrong directory must not remove every deployment.
+const NO_FILE: &str = "the directory has no *.toml file at its top; to deploy nothing, keep an empty one";
 
 /// Reads for the labels that the machine has at the time.
 #[derive(Debug)]
@@ -39,23 +48,52 @@ impl Reader for LabelledReader {
     }
 }
 
+/// One file of a fleet configuration.
+struct Document {
+    name: PathBuf,
+    /// Each deployment's table, with its dotted key.
+    tables: Vec<(String, Value)>,
+    lines: Lines,
+}
+
+/// The machine for which the tables are read.
+#[derive(Clone, Copy)]
+struct Machine<'a> {
+    labels: &'a Labels,
+    /// See [`Fleet::is_remote`].
+    is_remote: bool,
+    /// Whether the machine's local deployments of a name are known.
+    is_visible: &'a dyn Fn(&QualifiedName) -> bool,
+}
+
 /// Adds the deployments of a machine with `labels` to `local`. Blocking.
 pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitions {
+    let machine = Machine { labels, is_remote: false, is_visible: &|_| true };
+    match list(dir) {
+        Ok(paths) => define(paths.iter().map(|path| read_document(path)), machine, local),
+        Err(problem) => Definitions { targets: local, problems: vec![problem] },
+    }
+}
+
+fn define(
+    documents: impl Iterator<Item = Result<impl Borrow<Document>, String>>,
+    Machine { labels, is_remote, is_visible }: Machine<'_>,
+    local: Vec<Target>,
+) -> Definitions {
     // The place of each deployment's `after`.
     let mut places: Vec<_> = local.iter().map(|target| target.source.to_string()).collect();
     let mut definitions = Definitions { targets: local, problems: Vec::new() };
-    let paths = list(dir).map_err(|problem| definitions.problems.push(problem)).unwrap_or_default();
-    'files: for path in paths {
-        let name = Path::new(path.file_name().unwrap_or_default());
+    'files: for document in documents {
         let Definitions { targets, problems } = &mut definitions;
         problems.truncate(MAX_PROBLEMS);
-        let Ok((tables, lines)) = read_tables(&path, name).map_err(|problem| problems.push(problem)) else { continue };
+        let Ok(document) = document.map_err(|problem| problems.push(problem)) else { continue };
+        let Document { name, tables, lines } = document.borrow();
         for (key, table) in tables {
-            let place = |reason: &str| lines.place(name, lines.blamed(&key, reason));
-            let fleet = Some(Fleet { labels, file: &name.to_string_lossy() });
+            let place = |reason: &str| lines.place(name, lines.blamed(key, reason));
+            let fleet = Some(Fleet { labels, file: &name.to_string_lossy(), is_remote });
             let is_service = key.split('.').nth(1).is_some_and(|kind| normalise(kind) == "service");
             let parse = if is_service { service::parse } else { deploy::parse };
-            let parsed = deploy::tolerate(parse, &table, fleet);
+            let parsed = deploy::tolerate(parse, table, fleet);
             let lack = parsed.as_ref().ok().and_then(|table| Some(table.first()?.lack.as_ref()?.reason.clone()));
             let problem = parsed.and_then(|table| deploy::admit(table, targets)).err().or(lack);
             places.resize(targets.len(), place("after:"));
@@ -72,8 +110,8 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
     if definitions.problems.is_empty() {
         let Definitions { targets, problems } = &mut definitions;
         let located = targets.iter().zip(places);
-        problems
-            .extend(located.filter_map(|(it, place)| Some(format!("{place}: {}", deploy::endless_wait(it, targets)?))));
+        let endless_wait = |target| deploy::endless_wait_among(target, targets, is_visible);
+        problems.extend(located.filter_map(|(it, place)| Some(format!("{place}: {}", endless_wait(it)?))));
     }
     definitions
 }
@@ -81,13 +119,12 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
 /// Returns the visible `*.toml` files at the top of `dir`, sorted by name.
 fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
     if !dir.is_dir() {
-        return Err("the fleet configuration must be a directory of *.toml files".to_owned());
+        return Err(NO_DIRECTORY.to_owned());
     }
     let mut paths = visible_entries(dir).map_err(|error| format!("failed to list {}: {error}", dir.display()))?;
     paths.retain(|path| is_toml(path));
     if paths.is_empty() {
-        // Pushing the wrong directory must not remove every deployment.
-        return Err("the directory has no *.toml file at its top; to deploy nothing, keep an empty one".to_owned());
+        return Err(NO_FILE.to_owned());
     }
     if paths.iter().filter_map(|path| path.metadata().ok()).map(|found| found.len().min(MAX_FILE_BYTES)).sum::<u64>()
         > MAX_TOTAL_BYTES
@@ -106,46 +143,73 @@ pub(crate) fn find_misplaced(dir: &Path) -> Option<String> {
         if found.is_dir() {
             unvisited.extend(visible_entries(&path).unwrap_or_default());
         }
-        let is_inactive =
-            path.extension().is_some_and(|it| INACTIVE.iter().any(|known| it.eq_ignore_ascii_case(known)));
-        if found.is_file() && found.len() <= MAX_TOTAL_BYTES && !is_inactive && has_deployments(&path) {
-            let name = path.strip_prefix(dir).unwrap_or(&path);
-            let problem = if is_toml(name) { "is in a subdirectory" } else { "is not a *.toml file" };
-            let remedy = "make it a *.toml file at the top, or add .disabled to its name";
-            return Some(format!("{} {problem}, so its deployments would not apply; {remedy}", name.display()));
+        if found.is_file()
+            && may_be_misplaced(&path, found.len())
+            && fs::read(&path).is_ok_and(|it| has_deployments(&it))
+        {
+            return Some(describe_misplaced(path.strip_prefix(dir).unwrap_or(&path)));
         }
     }
     None
 }
 
-fn has_deployments(path: &Path) -> bool {
+fn may_be_misplaced(name: &Path, size_bytes: u64) -> bool {
+    let is_inactive = name.extension().is_some_and(|it| INACTIVE.iter().any(|known| it.eq_ignore_ascii_case(known)));
+    size_bytes <= MAX_TOTAL_BYTES && !is_inactive
+}
+
+fn describe_misplaced(name: &Path) -> String {
+    let problem = if is_toml(name) { "is in a subdirectory" } else { "is not a *.toml file" };
+    let remedy = "make it a *.toml file at the top, or add .disabled to its name";
+    format!("{} {problem}, so its deployments would not apply; {remedy}", name.display())
+}
+
+fn has_deployments(bytes: &[u8]) -> bool {
     let is_header = |line: &str| {
         let key = normalise(line.trim_start_matches(['[', ' ', '\t']));
         ["peer.deploy", "peer.service", "peer]"].iter().any(|start| key.starts_with(start))
     };
-    text::read(path).is_ok_and(|text| text.lines().any(is_header))
+    text::decode(bytes).is_ok_and(|text| text.lines().any(is_header))
 }
 
 fn visible_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b".")));
+    paths.retain(|path| path.file_name().is_some_and(|name| !is_hidden(name)));
     paths.sort();
     Ok(paths)
+}
+
+fn is_hidden(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(b".")
 }
 
 fn is_toml(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
 }
 
-/// Returns each deployment's table with its dotted key. Messages call the file `name`.
-fn read_tables(path: &Path, name: &Path) -> Result<(Vec<(String, Value)>, Lines), String> {
-    if !fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.len() <= MAX_FILE_BYTES) {
+fn read_document(path: &Path) -> Result<Document, String> {
+    let name = Path::new(path.file_name().unwrap_or_default());
+    check_file(name, fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file).map(|found| found.len()))?;
+    parse_document(name, &decode(name, fs::read(path))?)
+}
+
+/// `size_bytes` is `None` for anything but a regular file.
+fn check_file(name: &Path, size_bytes: Option<u64>) -> Result<(), String> {
+    if size_bytes.is_none_or(|size_bytes| size_bytes > MAX_FILE_BYTES) {
         return Err(format!("{} must be a regular file of at most 1 MiB", name.display()));
     }
-    let text = text::read(path).map_err(|error| format!("failed to read {}: {error}", name.display()))?;
-    let document = file::parse(&text)
+    Ok(())
+}
+
+fn decode(name: &Path, bytes: io::Result<Vec<u8>>) -> Result<String, String> {
+    let text = bytes.and_then(|bytes| Ok(text::decode(&bytes)?.replace("\r\n", "\n")));
+    text.map_err(|error| format!("failed to read {}: {error}", name.display()))
+}
+
+fn parse_document(name: &Path, text: &str) -> Result<Document, String> {
+    let document = file::parse(text)
         .map_err(|(line, reason)| format!("{} at line {line}: not valid TOML: {reason}", name.display()))?;
-    let lines = Lines::new(&text);
+    let lines = Lines::new(text);
     let refuse = |key: &str| {
         format!("{}: expected only [[peer.service]] and [[peer.deploy]] tables, not {key:?}", lines.place(name, key))
     };
@@ -163,5 +227,5 @@ fn read_tables(path: &Path, name: &Path) -> Result<(Vec<(String, Value)>, Lines)
             }
         }
     }
-    Ok((tables, lines))
+    Ok(Document { name: name.to_owned(), tables, lines })
 }

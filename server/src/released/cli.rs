@@ -10,7 +10,7 @@ use crate::args;
 pub use crate::args::{
     CaFlags, CaFlags as Authorities, ClientFlags, ClientFlags as Calling, OpsFlags, OverlayFlags,
     OverlayFlags as Overlay, ServerFlags, backup, bridge, concurrency, fsck, republish, shared_storage, simulate,
-    status, watch,
+    watch,
 };
 use crate::logging::LogFormat;
 use crate::released::frozen::{Released, Unreleased};
@@ -253,6 +253,24 @@ pub mod machines {
     }
 }
 
+pub mod status {
+    use std::time::Duration;
+
+    use shared::ids::Version;
+
+    use crate::args::{self, ServerFlags};
+    use crate::released::frozen::{Released, Unreleased};
+
+    frozen_struct!(#[derive(Debug)] Status = args::status::Status {
+        file: Option<String>,
+        wait: Option<Duration>,
+        version: Option<Version>,
+        accept_legacy: bool,
+        json: bool,
+        server: ServerFlags,
+    } without { service, min });
+}
+
 pub mod names {
     use std::path::PathBuf;
 
@@ -272,7 +290,7 @@ pub mod names {
         allow_kind_change: bool,
         waiting: WaitFlags,
         common: NameFlags,
-    } without { message, dry_run, readers, empty_readers, exclude_from, follow_links, rescan, if_version, now });
+    } without { with, message, dry_run, readers, empty_readers, exclude_from, follow_links, rescan, if_version, now });
 
     frozen_struct!(#[derive(Debug)] List = args::names::List {
         prefix: Option<String>,

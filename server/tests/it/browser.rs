@@ -21,6 +21,7 @@ mod publishing;
 mod readme;
 mod releases;
 mod search;
+mod services;
 
 use std::io::Write;
 

@@ -9,6 +9,7 @@ use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
 
 mod check;
+mod dry_run;
 pub(crate) mod published;
 mod reload;
 mod replaced;

@@ -55,6 +55,7 @@ mod multi_host;
 mod name_search;
 mod names;
 mod openapi;
+mod operate;
 mod packaging;
 mod peers;
 mod pipeline;

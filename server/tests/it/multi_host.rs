@@ -34,6 +34,7 @@ use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::fleet_configuration::published::configuration_is_pushed_staged_and_rolled_back;
 use crate::gate::limit_holds_while_a_host_is_killed;
+use crate::operate::orders_outlast_their_host;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::services::names_of_a_service_share_one_limit;
 use crate::staged::faults::{
@@ -333,6 +334,13 @@ async fn balancer_keeps_its_machines_through_the_loss_of_a_host() {
     let storage = Storage::new();
     let [mut a, b] = storage.two_hosts(&[]);
     limit_holds_while_a_host_is_killed(&mut a, &b).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sets_restarts_and_drains_work_through_either_host() {
+    let storage = Storage::new();
+    let [mut a, b] = storage.two_hosts(&[]);
+    orders_outlast_their_host(&mut a, &b).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

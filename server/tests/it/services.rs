@@ -16,6 +16,8 @@ use serde_json::json;
 
 use crate::support::receiver::Receiver;
 
+mod reporting;
+
 /// Machines whose fleet configuration has `[[peer.deploy]]` tables with the same commands, or a declared service.
 struct Site {
     workspace: Workspace,

@@ -1,4 +1,4 @@
-//! The Releases view: the list of deployed names, the page of one, and the list of problems.
+//! The Releases view: the list of deployed names, the pages of a name and of a service, and the list of problems.
 
 mod actions;
 mod changes;
@@ -7,12 +7,14 @@ pub(crate) mod map;
 mod name;
 mod policy;
 mod problems;
+mod service;
 mod state;
 
-use dashboard::releases::{Tone, matching, needs_attention, services};
+use dashboard::releases::{matching, services};
 use dashboard::route::ReleasesRoute;
 use dashboard::views;
 use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::service_status::ServiceStatus;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::FileId;
@@ -24,9 +26,9 @@ use crate::components::shell_commands::Curl;
 use crate::findings::Findings;
 use crate::pages::uploads::{Draft, Uploads};
 use crate::recent_frames::{age_s, now_ms};
-use crate::refetch::Fetched;
-use crate::server_url;
+use crate::refetch::{Fetched, refetch_on_events};
 use crate::session::Session;
+use crate::{rest, server_url};
 
 const TITLE_ID: &str = "releases-title";
 
@@ -41,8 +43,14 @@ pub(crate) fn view(session: Session) -> AnyView {
         _ => None,
     });
     let shows_problems = memo(move || route.get() == Some(ReleasesRoute::Problems));
+    let service = memo(move || if let ReleasesRoute::Service(name) = route.get()? { Some(name) } else { None });
     // The list also resolves a name, and shows in its place until then.
-    let is_listed = memo(move || !shows_problems.get() && file.with(Option::is_none));
+    let is_listed = memo(move || !shows_problems.get() && file.with(Option::is_none) && service.with(Option::is_none));
+
+    let declared = Fetched::new();
+    let input = move || (is_listed.get() && route.with(Option::is_some) && !document().hidden()).then_some(());
+    refetch_on_events(session, input, declared, move |()| async move { declared.set(rest::services::list().await) });
+
     let unknown = move || {
         match route.get()? {
         ReleasesRoute::Named(name) if is_listed.get() => all.map(|_| {
@@ -53,8 +61,9 @@ pub(crate) fn view(session: Session) -> AnyView {
     };
     view! {
         {uploads.tray(None, "content")}
-        <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all)}</div>
+        <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all, declared)}</div>
         {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, &file))}
+        {rows(move || Vec::from_iter(service.get()), String::clone, move |name| service::page(session, all, &name))}
         {part(move || shows_problems.get().then(|| problems::page(session, findings)))}
     }
     .into_any()
@@ -62,32 +71,48 @@ pub(crate) fn view(session: Session) -> AnyView {
 
 #[derive(PartialEq)]
 enum Entry {
-    Service(String, (Tone, &'static str)),
+    Service(String),
     Name(Box<ReleaseOut>),
 }
 
 /// Puts each service before its names, which are adjacent in `names`.
-fn entries<'a>(all: &[ReleaseOut], names: impl Iterator<Item = &'a ReleaseOut>) -> Vec<(String, Entry)> {
+fn entries<'a>(names: impl Iterator<Item = &'a ReleaseOut>) -> Vec<(String, Entry)> {
     let mut entries = Vec::new();
     let mut previous = None;
-    for release in names {
-        let service = services::of(release);
-        if let Some(name) = service.clone().filter(|_| service != previous) {
-            entries.push((format!("service {name}"), Entry::Service(name, services::health(all, release))));
+    for release @ ReleaseOut { services, .. } in names {
+        if previous.replace(services) != Some(services) {
+            entries
+                .extend(services.iter().map(|name| (format!("{name} of {services:?}"), Entry::Service(name.clone()))));
         }
         entries.push((release.id.clone(), Entry::Name(Box::new(release.clone()))));
-        previous = service;
     }
     entries
 }
 
-fn list(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseOut>>) -> AnyView {
+/// Returns the services that no name would bring into the list, because none is published.
+fn unpublished(declared: &[ServiceStatus], search: &str) -> Vec<(String, Entry)> {
+    let is_match =
+        |it: &&ServiceStatus| it.names.iter().all(|name| name.id.is_none()) && it.name.contains(search.trim());
+    declared
+        .iter()
+        .filter(is_match)
+        .map(|it| (format!("service {}", it.name), Entry::Service(it.name.clone())))
+        .collect()
+}
+
+fn list(
+    session: Session,
+    uploads: Uploads,
+    all: Fetched<Vec<ReleaseOut>>,
+    declared: Fetched<Vec<ServiceStatus>>,
+) -> AnyView {
     let search = RwSignal::new(String::new());
     let only_attention = RwSignal::new(false);
     let limit = RwSignal::new(PAGE_ROWS);
     let total = memo(move || all.map(|all| matching(all, &search.get(), only_attention.get()).len()).unwrap_or(0));
     let choice = move |label: &'static str, wanted: bool| {
-        let count = move || all.map(|all| all.iter().filter(|it| !wanted || needs_attention(it)).count()).unwrap_or(0);
+        let count =
+            move || all.map(|all| all.iter().filter(|it| !wanted || it.verdict.needs_attention()).count()).unwrap_or(0);
         let pressed = text(move || (only_attention.get() == wanted).to_string());
         view! {
             <button type="button" aria-pressed=pressed on:click=click(move |_| only_attention.set(wanted))>
@@ -96,33 +121,25 @@ fn list(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseOut>>) -> An
         }
     };
     let order = RowOrder::of("table.releases");
+    let unpublished = move || declared.or_default(|declared| unpublished(declared, &search.get()));
     let entries = move |all: &Vec<ReleaseOut>| {
         let mut rows = matching(all, &search.get(), only_attention.get());
         order.apply(&mut rows, |release| release.id.clone());
         services::gather(&mut rows);
-        entries(all, rows.into_iter().take(limit.get()))
+        unpublished().into_iter().chain(entries(rows.into_iter().take(limit.get()))).collect()
     };
     // Heartbeats keep the age current.
     let second = memo(move || session.model.with(|_| now_ms() / 1000));
     let row = move |entry: &Entry| match entry {
-        Entry::Service(name, health) => views::releases::service_row(name, *health),
+        Entry::Service(name) => declared.or_default(|all| {
+            views::releases::service_row(name, all.iter().find(|it| it.name == *name).map(|it| &it.verdict))
+        }),
         Entry::Name(release) => {
             second.track();
             views::releases::row(release, age_s)
         }
     };
     let table = views::releases::table(keyed(move || all.or_default(entries), row));
-    let absence = move |all: &Vec<ReleaseOut>| match (all.is_empty(), total.get() == 0) {
-        (true, _) => view! {
-            <p class="muted">
-                "No machine deploys a published name that you can see. Start a peer with "
-                <code>"--deploy OWNER/NAME=PATH"</code>", and publish that name."
-            </p>
-        }
-        .into_any(),
-        (false, true) => view! { <p class="muted">"No name matches."</p> }.into_any(),
-        (false, false) => ().into_any(),
-    };
     let publish = move |_| {
         uploads.add_draft(Draft { name: format!("{}/", session.user.get_untracked()), ..Draft::default() });
     };
@@ -135,11 +152,25 @@ fn list(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseOut>>) -> An
                 <button type="button" class="primary needs-write" on:click=click(publish)>"Publish"</button>
                 <Curl lines=Signal::stored(vec![format!("curl {}/releases", server_url::api())]) />
             </div>
-            {part(move || all.status("the releases"))}
-            {part(move || all.map(absence))}
-            <div hidden=flag(move || total.get() == 0)>{table}</div>
+            {part(move || all.status("the releases").or_else(|| declared.is_failing().then(|| declared.status("the services"))?))}
+            {part(move || all.map(|all| absence(all.is_empty(), total.get() == 0)))}
+            <div hidden=flag(move || total.get() == 0 && unpublished().is_empty())>{table}</div>
             {show_more(limit, total)}
         </section>
     }
     .into_any()
+}
+
+fn absence(has_no_names: bool, has_no_match: bool) -> AnyView {
+    match (has_no_names, has_no_match) {
+        (true, _) => view! {
+            <p class="muted">
+                "No machine deploys a published name that you can see. Start a peer with "
+                <code>"--deploy OWNER/NAME=PATH"</code>", and publish that name."
+            </p>
+        }
+        .into_any(),
+        (false, true) => view! { <p class="muted">"No name matches."</p> }.into_any(),
+        (false, false) => ().into_any(),
+    }
 }

@@ -11,6 +11,7 @@ use crate::components::confirm::on_escape;
 use crate::components::reactive::{click, part, text};
 use crate::pages::requests::RequestScope;
 use crate::refetch::Fetched;
+use crate::rest::versions::Undo;
 use crate::session::Session;
 use crate::{rest, tasks};
 
@@ -26,9 +27,12 @@ pub(crate) fn confirmation(
 ) -> AnyView {
     let release = Fetched::<ReleaseOut>::new();
     let objection = RwSignal::new(String::new());
+    let sets = StoredValue::new(None);
     let user = StoredValue::new(user);
     RequestScope::new().run(async move {
-        objection.set(match rest::releases::history(&user.get_value(), &id).await {
+        let versions = rest::releases::history(&user.get_value(), &id).await;
+        sets.set_value(history::undone_sets(versions.as_ref().map(|it| it.items.as_slice()).unwrap_or_default(), to));
+        objection.set(match versions {
             Ok(versions) => history::warning(&versions.items, to).unwrap_or_default(),
             Err(error) => format!("Could not check whether v{to} has failed: {error}."),
         });
@@ -37,18 +41,25 @@ pub(crate) fn confirmation(
     on_escape(move || close(false));
     let ask = move |shown: &ReleaseOut| {
         let question = question(shown, to);
-        let shown = shown.clone();
-        let confirm = move |_| {
-            if session.may_act() {
-                tasks::spawn(send(session, user.get_value(), shown.clone(), to));
-                close(true);
-            }
+        let confirm = |alone: bool| {
+            let shown = shown.clone();
+            click(move |_| {
+                if session.may_act() {
+                    tasks::spawn(send(session, user.get_value(), shown.clone(), to, alone));
+                    close(true);
+                }
+            })
         };
+        let together = confirm(false);
+        let alone = confirm(true);
+        let sets = sets.get_value();
+        let is_single = sets.is_none();
         view! {
-            <p><strong data-tone="bad" role="alert">{text(move || objection.get())}</strong>" "{question}</p>
-            <button type="button" class="danger" data-testid="roll-back-confirm" aria-disabled=text(move || session.stale.get().to_string()) on:click=click(confirm)>
+            <p><strong data-tone="bad" role="alert">{text(move || objection.get())}</strong>" "{question}" "<strong>{sets}</strong></p>
+            <button type="button" class="danger" data-testid="roll-back-confirm" aria-disabled=text(move || session.stale.get().to_string()) on:click=together>
                 "Roll back"
             </button>
+            <button type="button" hidden=is_single on:click=alone>"Roll back only this name"</button>
         }
     };
     view! {
@@ -72,10 +83,15 @@ fn question(release: &ReleaseOut, to: u64) -> String {
     format!("Replace {change} on {machines}?{}{old}", rollout_warning(release))
 }
 
-async fn send(session: Session, user: UserId, shown: ReleaseOut, to: u64) {
+async fn send(session: Session, user: UserId, shown: ReleaseOut, to: u64, alone: bool) {
     let name = qualified(&shown);
-    let result = rest::versions::roll_back(&user, &shown, to, false).await;
+    let result = rest::versions::roll_back(&user, &shown, to, Undo { alone, ..Undo::default() }).await;
     let done = match &result {
+        Ok(out) if !out.with.is_empty() => {
+            let others: Vec<_> =
+                out.with.iter().map(|it| format!("{}/{}", it.file.owner_id, it.file.filename)).collect();
+            format!("Rolled back {name} to v{to}, together with {}.", named(&others))
+        }
         Ok(out) if out.changed => format!("Rolled back {name} to v{to}, published as v{}.", out.file.version),
         _ => format!("{name} is unchanged: it already has the content of v{to}."),
     };

@@ -27,6 +27,11 @@ pub(crate) async fn set_hold(machine: PeerId, message: Option<String>) -> Result
     request.send().await.map(drop)
 }
 
+pub(crate) async fn set_drain(machine: PeerId, is_drained: bool) -> Result<(), RestError> {
+    let method = if is_drained { "PUT" } else { "DELETE" };
+    ApiRequest::without_user(method, &format!("/machines/{machine}/drain")).send().await.map(drop)
+}
+
 /// Fetches the machines that deploy `name` of `owner`. A caller that only counts them keeps the parser of [`MachineOut`] out
 /// of the first load.
 pub(crate) async fn deployers<T: serde::de::DeserializeOwned>(owner: &UserId, name: &str) -> Result<Vec<T>, RestError> {

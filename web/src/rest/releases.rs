@@ -6,6 +6,7 @@ use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::releases::{DiffOut, PromoteIn};
+use serde::de::IgnoredAny;
 use shared::ids::{PeerId, UserId};
 use web_sys::File;
 
@@ -16,6 +17,11 @@ use crate::rest::{browser_error, file_path, get_json};
 /// Fetches the deployed names of every visible owner, or those of one machine.
 pub(crate) async fn list(machine: Option<PeerId>) -> Result<Vec<ReleaseOut>, RestError> {
     all_pages("/releases", &machine.map(|id| format!("&machine={id}")).unwrap_or_default()).await
+}
+
+/// Returns whether [`list`] would find a name.
+pub(crate) async fn exist() -> Result<bool, RestError> {
+    Ok(!ApiRequest::without_user("GET", "/releases?limit=1").page::<IgnoredAny>().await?.items.is_empty())
 }
 
 pub(crate) async fn get(id: &str) -> Result<ReleaseOut, RestError> {

@@ -10,14 +10,23 @@ use crate::rest::file_path;
 use crate::rest::releases::action_path;
 use crate::rest::request::{ApiRequest, Page, decode};
 
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Undo {
+    /// Skip the turns.
+    pub(crate) now: bool,
+    /// Leave the other names of a set as they are.
+    pub(crate) alone: bool,
+}
+
 /// Publishes the content of `version` again, provided the name has not changed since it was `shown`.
 pub(crate) async fn roll_back(
     user: &UserId,
     shown: &ReleaseOut,
     version: u64,
-    now: bool,
+    Undo { now, alone }: Undo,
 ) -> Result<PublishOut, RestError> {
-    let request = ApiRequest::new("POST", &action_path(&shown.id, "rollback", &shown.changed_at, now), user);
+    let path = action_path(&shown.id, "rollback", &shown.changed_at, now) + if alone { "&alone=true" } else { "" };
+    let request = ApiRequest::new("POST", &path, user);
     // A server of release 0.4.0 knows only this precondition.
     let request = request.with_header("if-match", format!("\"{}\"", shown.version));
     decode(&request.with_json(&RollbackIn { version }).send().await?).await

@@ -38,8 +38,17 @@ pub(crate) struct Side {
 impl Side {
     /// A blob that is not a directory archive has the one entry `file_name`. Blocking.
     pub(crate) fn open(blob: Blob, manifest: Option<Manifest>, file_name: &str) -> Result<Self, DirectoryError> {
-        let is_directory = directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)?;
         let verified = manifest.map_or_else(|| blob.clone(), |manifest| blob.verifying(Arc::new(manifest)));
+        Self::start(blob, verified, file_name)
+    }
+
+    /// Returns another reader of a directory, from its first entry, or `None` for a single file. Blocking.
+    pub(crate) fn reopen_directory(&self) -> Result<Option<Self>, DirectoryError> {
+        self.is_directory.then(|| Self::start(self.blob.clone(), self.verified.clone(), "")).transpose()
+    }
+
+    fn start(blob: Blob, verified: Blob, file_name: &str) -> Result<Self, DirectoryError> {
+        let is_directory = directory::is_directory(&mut blob.reader()).map_err(DirectoryError::Io)?;
         let first = if is_directory {
             directory::read_entry(blob.reader(), 0)?
         } else {
@@ -55,7 +64,7 @@ impl Side {
         Ok(side)
     }
 
-    fn advance(&mut self) -> Result<Option<Listed>, DirectoryError> {
+    pub(crate) fn advance(&mut self) -> Result<Option<Listed>, DirectoryError> {
         let current = self.next.take();
         if let Some(start) = current.as_ref().filter(|_| self.is_directory).map(Listed::end)
             && let Some((entry, offset)) = directory::read_entry(self.blob.reader(), start)?
@@ -66,7 +75,7 @@ impl Side {
         Ok(current)
     }
 
-    fn read(&self, offset: u64, len: u64) -> Result<Vec<u8>, DirectoryError> {
+    pub(crate) fn read(&self, offset: u64, len: u64) -> Result<Vec<u8>, DirectoryError> {
         let mut bytes = vec![0; usize::try_from(len).unwrap_or_default()];
         self.verified.read_exact_at(&mut bytes, offset).map_err(DirectoryError::Io)?;
         Ok(bytes)

@@ -12,6 +12,7 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_base::names::NameError;
 use grapevine_fleet::ForgetError;
+use grapevine_fleet::orders::OrderError;
 use grapevine_lab::concurrency::LabError;
 use grapevine_p2p::fault_injection::InjectionError;
 use grapevine_p2p::supervisor::SupervisorError;
@@ -434,5 +435,16 @@ impl From<DirectoryError> for ApiError {
 impl From<QueryRejection> for ApiError {
     fn from(rejection: QueryRejection) -> Self {
         Self::Invalid(rejection.body_text())
+    }
+}
+
+#[doc(hidden)] // internal
+impl From<OrderError> for ApiError {
+    fn from(error: OrderError) -> Self {
+        match error {
+            OrderError::NotFound => Self::NotFound,
+            OrderError::Store(error) => error.into(),
+            refusal => Self::Conflict(refusal.to_string()),
+        }
     }
 }

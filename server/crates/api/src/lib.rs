@@ -6,6 +6,8 @@ pub mod downloads;
 pub mod error;
 pub mod etag;
 pub mod extract;
+#[doc(hidden)] // internal
+pub mod fleet_preview;
 pub mod headers;
 pub mod limits;
 pub mod listener;
@@ -70,20 +72,21 @@ use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
     accounts, commits, deliveries, diffs, download, entries, events, faults, files, health, history, lab, machines,
-    names, notifications, openapi, peers, policies, promote, recover, releases, replicas, republish, shares, signin,
-    stream, troubleshooting,
+    names, notifications, openapi, peers, policies, promote, recover, releases, replicas, republish, services, sets,
+    shares, signin, stream, troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 14] = [
+const UNRESERVED_ROUTES: [&str; 19] = [
     "/checks/{*name}",
     "/chunks/{*name}",
     "/commits/{key}",
     "/demo/{machine}",
     "/machines",
     "/machines/{id}",
+    "/machines/{id}/drain",
     "/machines/{id}/hold",
     "/me",
     "/metrics",
@@ -92,6 +95,10 @@ const UNRESERVED_ROUTES: [&str; 14] = [
     "/notifications/test",
     "/releases",
     "/rollouts",
+    "/services",
+    "/services/{name}",
+    "/services/{name}/restart",
+    "/sets",
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -295,6 +302,11 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(machines::list))
         .routes(routes!(machines::detail, machines::forget))
         .routes(routes!(machines::hold, machines::unhold))
+        .routes(routes!(machines::drain, machines::undrain))
+        .routes(routes!(services::list))
+        .routes(routes!(services::get))
+        .routes(routes!(services::restart))
+        .routes(routes!(sets::publish))
         .routes(routes!(recover::recover))
         .routes(routes!(republish::republish))
         .routes(routes!(republish::requeue))

@@ -6,6 +6,7 @@ pub(crate) mod host;
 pub(crate) mod peers;
 pub(crate) mod requests;
 pub(crate) mod server;
+pub(crate) mod verdicts;
 
 use std::fmt;
 

@@ -5,5 +5,6 @@ pub mod auth;
 pub mod base_path;
 pub mod cache;
 pub mod origin_check;
+pub(crate) mod rights;
 pub(crate) mod scope;
 pub(crate) mod switches;

@@ -20,6 +20,7 @@ use tracing::warn;
 use crate::AppState;
 pub use crate::metrics::host::Host;
 use crate::metrics::requests::RequestMetrics;
+use crate::metrics::verdicts::{Tally, TallyCache};
 use crate::metrics::{self, Snapshot, families};
 
 /// The monitoring state of a process. It exists from startup, before the components do. Clones share state.
@@ -32,6 +33,7 @@ struct Inner {
     started_ms: u64,
     host: Host,
     requests: Arc<RequestMetrics>,
+    verdicts: TallyCache,
     components: OnceLock<Components>,
     /// Why the process is not ready, regardless of its components.
     waiting: Mutex<Option<&'static str>>,
@@ -63,6 +65,7 @@ impl Monitor {
             started_ms: clock::now_ms(),
             host,
             requests: Arc::default(),
+            verdicts: TallyCache::default(),
             components: OnceLock::new(),
             waiting: Mutex::new(Some("starting")),
             failing_receivers: Mutex::default(),
@@ -130,7 +133,7 @@ impl Monitor {
 
     /// Returns all metrics in the Prometheus text format.
     pub(crate) async fn scrape(&self) -> io::Result<String> {
-        let health = self.health().await;
+        let (health, verdicts) = tokio::join!(self.health(), self.verdicts());
         let mut out = Snapshot::default();
         out.add(&families::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), self.0.command], 1_u32);
         out.add(&families::START_TIME, &[], self.0.started_ms / 1000);
@@ -144,9 +147,17 @@ impl Monitor {
         if let (Some(Components::Server(state)), Some(report)) = (self.0.components.get(), &health.server) {
             metrics::server::collect_pipeline(report, &state.store, &mut out).await;
         }
+        if let Some(verdicts) = verdicts {
+            verdicts.collect(&mut out);
+        }
         // A slow disk or a large catalogue must not delay a peer's event loop.
         let monitor = self.clone();
         spawn_blocking(move || monitor.collect_blocking(out).into_text().map_err(io::Error::other)).await?
+    }
+
+    async fn verdicts(&self) -> Option<Tally> {
+        let Components::Server(state) = self.0.components.get()? else { return None };
+        self.0.verdicts.get(Box::pin(Tally::count(state))).await
     }
 
     fn collect_blocking(&self, mut out: Snapshot) -> Snapshot {

@@ -131,7 +131,9 @@ impl Announcer {
                 Ok((rollout, note)) => {
                     let update = &rollout.candidate.update;
                     let Some((news, owner)) = rollout_news(&rollout).zip(update.owner.as_ref()) else { continue };
-                    let message = self.describe(news, vec![format!("{owner}/{}", update.name)], note.publisher);
+                    let names =
+                        [format!("{owner}/{}", update.name)].into_iter().chain(note.with.into_iter().map(|it| it.name));
+                    let message = self.describe(news, names.collect(), note.publisher);
                     let store = || {
                         let queue = self.queue(vec![message.clone()]);
                         self.state.store.change_backlogs(|backlogs, _now_ms| queue(backlogs))
@@ -209,7 +211,7 @@ impl Announcer {
     }
 
     async fn review_absences(&self, absences: &mut Absences, now_ms: u64) -> Result<(), StoreError> {
-        let before = self.state.store.backlogs().await?.offline;
+        let before = self.state.store.backlogs().await?.absent;
         let found = self.state.swarm.fleet().attendance(&before);
         let mut after = before.clone();
         let news = absences.review(&mut after, &found, now_ms, millis(scaled(Duration::from_millis(GRACE_MS))));
@@ -219,8 +221,8 @@ impl Announcer {
         let queue = self.queue(news.into_iter().map(|(names, news)| self.describe(news, names, None)).collect());
         let replace = move |backlogs: &mut Backlogs, _now_ms| {
             // Otherwise, another host has announced it.
-            if backlogs.offline == before {
-                backlogs.offline = after;
+            if backlogs.absent == before {
+                backlogs.absent = after;
                 queue(backlogs);
             }
         };
@@ -236,7 +238,10 @@ impl Announcer {
     }
 
     fn describe(&self, news: News, names: Vec<String>, publisher: Option<String>) -> Notification {
-        let page = if let [name] = names.as_slice() { page_of(name) } else { String::new() };
+        let page = match names.as_slice() {
+            [name, others @ ..] if others.is_empty() || news.event.is_of_rollout() => page_of(name),
+            _ => String::new(),
+        };
         let keys = names.iter().filter_map(|name| Some(name.parse::<QualifiedName>().ok()?.key()));
         let services: BTreeSet<_> = keys.flat_map(|key| self.state.swarm.fleet().declared(key).names).collect();
         let url = format!("{}{page}", self.dashboard);

@@ -1,15 +1,18 @@
 //! The steps that every publishing route takes around the store's commit.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 use grapevine_base::names::{QualifiedName, name_key};
+use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::set::Companion;
 use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::readers::{Readers, ReadersError};
-use shared::ids::ContentHash;
+use shared::ids::{ContentHash, FileId};
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -52,7 +55,7 @@ pub(crate) async fn commit(
     content: Content,
 ) -> Result<(Outcome, Extension<Subject>), ApiError> {
     let fleet = state.swarm.fleet();
-    let request = prepare(state, request).await?;
+    let (request, former_set) = prepare(state, request).await?;
     let asks_for_retry = match (&request.target, &content) {
         // An upload to a file by its ID is unchanged only if it is repeated.
         (Target::File(_), Content::Upload(_)) => false,
@@ -70,6 +73,61 @@ pub(crate) async fn commit(
         fleet.restrict_uploads(&QualifiedName { owner: request.user.clone(), name: name.clone() }, labels);
     }
     let outcome = committed.map_err(|error| refusal(&request.target, error))?;
+    end_sets(state, former_set).await;
+    let subject = conclude(state, &request, &outcome, asks_for_retry).await;
+    Ok((outcome, subject))
+}
+
+/// Like [`commit`], for the members of a set on a number of `machines`. Returns the first that changes, and the others.
+pub(crate) async fn commit_set(
+    state: &AppState,
+    members: Vec<(Request, Content)>,
+    machines: usize,
+) -> Result<((Outcome, Extension<Subject>), Vec<Outcome>), ApiError> {
+    let mut prepared = Vec::new();
+    let mut former_sets = BTreeSet::new();
+    for (position, (request, content)) in members.into_iter().enumerate() {
+        let (mut request, former_set) = prepare(state, request).await?;
+        // A key stores one outcome. No header has a line break, so these are no other request's.
+        request.key = request.key.map(|key| if position == 0 { key } else { format!("{key}\n{position}") });
+        former_sets.extend(former_set);
+        prepared.push((request, content));
+    }
+
+    let requests: Vec<_> = prepared.iter().map(|(request, _)| request.clone()).collect();
+    let outcomes =
+        state.store.commit_set(prepared, machines).await.map_err(|error| refusal(&Target::NewFile, error))?;
+    end_sets(state, former_sets).await;
+
+    let mut concluded = Vec::new();
+    for (request, outcome) in requests.iter().zip(outcomes) {
+        let subject = conclude(state, request, &outcome, true).await;
+        concluded.push((outcome, subject));
+    }
+    concluded.sort_by_key(|(outcome, _)| outcome.effect == Effect::Unchanged);
+
+    let mut concluded = concluded.into_iter();
+    let (first, mut subject) = concluded.next().ok_or(ApiError::NotFound)?;
+    let others: Vec<_> = concluded.map(|(outcome, _)| outcome).collect();
+    let companion = |Outcome { file, .. }: &Outcome| Companion {
+        name: format!("{}/{}", file.owner, file.name),
+        version: file.version.0,
+    };
+    subject.with = others.iter().map(companion).collect();
+    Ok(((first, subject), others))
+}
+
+/// Ends the rollouts of those `members` whose set a commit has replaced in part.
+async fn end_sets(state: &AppState, members: BTreeSet<FileId>) {
+    if !members.is_empty() {
+        // After a failure or a crash, the next step ends an open one.
+        drop(state.store.change_ledger(members, |_ledger, _now_ms| ()).await);
+    }
+}
+
+/// Tells the machines what they must do after a commit, and describes it for the audit log.
+async fn conclude(state: &AppState, request: &Request, outcome: &Outcome, asks_for_retry: bool) -> Extension<Subject> {
+    let fleet = state.swarm.fleet();
     if outcome.effect == Effect::Unchanged && !outcome.is_replayed && asks_for_retry {
         fleet.request_retry(&outcome.file);
     } else if outcome.effect == Effect::Updated && !outcome.is_replayed {
@@ -85,13 +143,12 @@ pub(crate) async fn commit(
     } else {
         None
     };
-    let subject = Subject::with_stages(&outcome.file, stages);
-    Ok((outcome, subject))
+    Subject::with_stages(&outcome.file, stages)
 }
 
 /// Returns the refusal that [`commit`] would give content with this `hash`, or new content.
 pub(crate) async fn check(state: &AppState, request: Request, hash: Option<ContentHash>) -> Result<(), ApiError> {
-    let request = prepare(state, request).await?;
+    let (request, _) = prepare(state, request).await?;
     state.store.check_commit(request.clone(), hash).await.map_err(|error| refusal(&request.target, error))
 }
 
@@ -100,10 +157,11 @@ pub(crate) async fn wait_for_machines(state: &AppState) {
     state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
 }
 
-/// Gives the catalogue and the request what only the machines know.
-async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiError> {
+/// Gives the catalogue and the request what only the machines know. Also returns the set of the target's candidate.
+async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTreeSet<FileId>), ApiError> {
+    let mut set = BTreeSet::new();
     let latest = match &request.target {
-        Target::NewFile => return Ok(request),
+        Target::NewFile => return Ok((request, set)),
         Target::File(file) => state.store.file(file.clone(), request.user.clone(), None).await,
         Target::Name { name, .. } => {
             wait_for_machines(state).await;
@@ -116,7 +174,9 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiE
     let staging = match latest {
         Ok(latest) => {
             let name = name_key(&latest.owner, &latest.name);
-            request.default_policy = fleet.declared(name).policy;
+            request.default_policy = fleet.declared(name).policy.or(request.default_policy);
+            let rollout = state.store.staged_rollout(latest.id.clone()).await?.filter(Rollout::keeps_candidate);
+            set.extend(rollout.into_iter().flat_map(|it| it.set).map(|member| member.file));
             if fleet.can_stage(name, &latest.id) {
                 Staging::Obey
             } else if fleet.is_unstarted(name) {
@@ -132,7 +192,7 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<Request, ApiE
     if request.staging == Staging::Obey {
         request.staging = staging;
     }
-    Ok(request)
+    Ok((request, set))
 }
 
 /// Refuses a request whose `if_changed_at` does not hold.
@@ -148,7 +208,9 @@ fn refusal(target: &Target, error: CommitError) -> ApiError {
         CommitError::Store(error) => error.into(),
         CommitError::Readers(ReadersError::Fixed(_)) => ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()),
         CommitError::Changed => changed(),
-        CommitError::NoMachine => ApiError::Rejected(StatusCode::CONFLICT, error.to_string()),
+        CommitError::NoMachine | CommitError::NotKept(_) | CommitError::Uneven => {
+            ApiError::Rejected(StatusCode::CONFLICT, error.to_string())
+        }
         CommitError::Readers(_) | CommitError::Takeover(_) => ApiError::Conflict(error.to_string()),
     }
 }

@@ -23,6 +23,8 @@ pub mod recover;
 pub(crate) mod releases;
 pub mod replicas;
 pub mod republish;
+pub(crate) mod services;
+pub(crate) mod sets;
 pub mod shares;
 pub mod signin;
 pub mod stream;

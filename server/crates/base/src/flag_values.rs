@@ -141,16 +141,26 @@ pub fn milliseconds_in(range: RangeInclusive<u32>) -> impl TypedValueParser<Valu
 /// Parses a path. Removes surrounding whitespace, replaces a leading `~` or `$HOME` with the home directory, and
 /// refuses other variables. Earlier releases took all of these literally, so what exists under such a name stays in use.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
-    PathBufValueParser::new().try_map(|path| match path.to_str() {
+    PathBufValueParser::new().try_map(|path| check_path(path, exists))
+}
+
+/// Like [`path`], for an absolute path on another machine. Does not access the file system.
+#[doc(hidden)] // internal
+pub fn remote_path(text: &str) -> Result<PathBuf, String> {
+    check_path(text.into(), |_| false)
+}
+
+fn check_path(path: PathBuf, exists: fn(&Path) -> bool) -> Result<PathBuf, String> {
+    match path.to_str() {
         _ if path.to_string_lossy().contains("-----BEGIN") => {
             Err("expected the path of a file, not its content".to_owned())
         }
-        Some(text) if !exists(&path) => correct_path(Path::new(text.trim())),
+        Some(text) if !exists(&path) => correct_path(Path::new(text.trim()), exists),
         _ => Ok(path),
-    })
+    }
 }
 
-fn correct_path(path: &Path) -> Result<PathBuf, String> {
+fn correct_path(path: &Path, exists: fn(&Path) -> bool) -> Result<PathBuf, String> {
     if path.as_os_str().is_empty() {
         return Err("expected a path".to_owned());
     }

@@ -20,6 +20,7 @@ use crate::error::ClientError;
 pub(crate) mod names;
 pub(crate) mod policies;
 pub mod routes;
+mod services;
 
 /// Timeout of an ordinary request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

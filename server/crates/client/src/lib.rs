@@ -20,6 +20,8 @@ pub mod republish;
 pub mod request;
 #[doc(hidden)] // internal
 pub mod rollout;
+#[doc(hidden)] // internal
+pub mod services;
 pub mod status;
 mod terminal;
 pub mod trace;

@@ -153,7 +153,7 @@ pub(crate) fn summary(counts: MachineCounts) -> String {
 }
 
 /// Part of a name only yields suggestions. Otherwise, forgetting `web-1` twice would also forget `web-10`.
-fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, String> {
+pub(crate) fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, String> {
     let lower = fold(name);
     // A full ID takes precedence, because a machine chooses its own name.
     let by_id = machines.iter().find(|machine| machine.id.to_string() == lower);
@@ -161,6 +161,12 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     if let Some(machine) = by_id.or_else(|| equivalent.max_by_key(|machine| machine.name == name)) {
         return Ok(machine);
     }
+    // A machine keeps its suffix when its namesakes are forgotten, but no longer needs it.
+    let namesakes: Vec<_> = machines.iter().filter(|it| nfc(without_suffix(it)) == nfc(name)).collect();
+    if let [machine] = namesakes.as_slice() {
+        return Ok(machine);
+    }
+
     let has_prefix = |machine: &&MachineOut| machine.id.to_string().starts_with(&lower);
     let prefixed: Vec<_> = machines.iter().filter(|_| name.len() >= MIN_ID_PREFIX).filter(has_prefix).collect();
     let problem = match prefixed.as_slice() {
@@ -176,6 +182,12 @@ fn find<'a>(machines: &'a [MachineOut], name: &str) -> Result<&'a MachineOut, St
     Err(format!("{problem}; did you mean {}?", names.join(" or ")))
 }
 
+/// Returns the name without the port and the short ID that a server may have added.
+fn without_suffix(machine: &MachineOut) -> &str {
+    let name = machine.name.strip_suffix(&format!("#{}", machine.id.short())).unwrap_or(&machine.name);
+    machine.addr.and_then(|addr| name.strip_suffix(&format!(":{}", addr.port()))).unwrap_or(name)
+}
+
 fn row(machine: &MachineOut, now: Timestamp) -> [String; 11] {
     let MachineOut { disks, labels, zone, .. } = machine;
     let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
@@ -189,7 +201,8 @@ fn row(machine: &MachineOut, now: Timestamp) -> [String; 11] {
         or_dash(machine.addr.map(|addr| addr.to_string())),
         or_dash(machine.version.clone()),
         or_dash(describe_disks(disks).or_else(|| machine.free_bytes.map(format::bytes))),
-        or_dash(machine.files_behind.map(|count| count.to_string())),
+        // A drained machine is done with none of its names, even if it has their latest versions.
+        or_dash(machine.files_behind.filter(|_| machine.drain.is_none()).map(|count| count.to_string())),
         zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         labels.to_string(),
         notes(machine),
@@ -219,7 +232,8 @@ fn notes(machine: &MachineOut) -> String {
     ];
     let conditions = machine.conditions.iter().map(|condition| condition.name.as_str());
     let properties = properties.into_iter().filter_map(|(applies, note)| applies.then_some(note));
-    hold.as_deref().into_iter().chain(conditions).chain(properties).collect::<Vec<_>>().join(", ")
+    let drain = machine.drain.as_ref().map(|drain| drain.state.word());
+    hold.as_deref().into_iter().chain(drain).chain(conditions).chain(properties).collect::<Vec<_>>().join(", ")
 }
 
 #[doc(hidden)]

@@ -19,6 +19,7 @@ mod cache;
 mod commit;
 mod delta;
 pub mod error;
+mod fleet_preview;
 #[doc(hidden)] // internal
 pub mod owner;
 mod patch;

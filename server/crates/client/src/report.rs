@@ -12,6 +12,8 @@ use shared::wire::fleet::RolloutState;
 
 use crate::terminal::align;
 
+pub(crate) const REMOVED: &str = "no longer deployed on any machine";
+
 const MAX_ROWS: usize = 20;
 /// Number of rows that are followed by a command's output.
 const MAX_OUTPUTS: usize = 5;
@@ -57,9 +59,11 @@ pub(crate) fn print_rows(
     }
 }
 
-fn headline(DeliveryOut { filename, owner_id, version, counts, superseded, only_stored, .. }: &DeliveryOut) -> String {
+fn headline(delivery: &DeliveryOut) -> String {
+    let DeliveryOut { filename, owner_id, version, counts, superseded, only_stored, removed, .. } = delivery;
     let summary = match counts.expected {
         0 if *superseded => "no results".to_owned(),
+        0 if *removed => REMOVED.to_owned(),
         0 if counts.skipped > 0 => format!("no machine selects {owner_id}/{filename}, {} skipped", counts.skipped),
         0 => format!("no machine selects {owner_id}/{filename}"),
         expected if *only_stored => {

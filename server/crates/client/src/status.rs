@@ -5,6 +5,7 @@ mod print;
 
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_control::wire::verdict::VerdictState;
 use shared::wire::fleet::MachineCounts;
 
 use crate::client::Client;
@@ -22,6 +23,12 @@ pub struct Listing {
     pub(crate) files: Vec<Subject>,
     pub(crate) machines: MachineCounts,
     pub(crate) deployed: Deployed,
+}
+
+impl Listing {
+    fn has_unstarted(&self) -> bool {
+        self.files.iter().any(|subject| self.deployed.is_unstarted(&subject.delivery.id))
+    }
 }
 
 impl Wait<'_> {
@@ -54,6 +61,8 @@ impl Wait<'_> {
                 |it: &StagesOut| it.state == StagesState::Promoted && it.base_version == delivery.version;
             delivery.stages =
                 stages.filter(|stages| stages.would_replace(delivery.version) || is_just_promoted(stages));
+            // As in the listing, an abort no longer matters once the name has been removed.
+            delivery.stages.take_if(|stages| delivery.removed && !stages.is_open());
         }
         Ok(delivery.into())
     }
@@ -86,8 +95,11 @@ impl Wait<'_> {
                 subject.delivery.stages.take_if(|stages| !stages.is_open());
             }
             pending.retain(|subject| self.verdict(subject).is_err());
-            if self.is_over() || pending.is_empty() {
+            if self.is_over() || (pending.is_empty() && !listing.has_unstarted()) {
                 return Ok(listing);
+            }
+            if pending.is_empty() {
+                self.pause().await;
             }
             for mut subject in pending {
                 match self.follow(&mut subject, |_line| ()).await {
@@ -100,8 +112,10 @@ impl Wait<'_> {
 
     /// # Errors
     /// Returns the gravest reason why a file is no success so far.
-    pub fn verdict_of_all(&self, Listing { files, .. }: &Listing) -> Result<(), Verdict> {
+    pub fn verdict_of_all(&self, listing @ Listing { files, .. }: &Listing) -> Result<(), Verdict> {
         let verdicts = files.iter().filter_map(|subject| self.verdict(subject).err());
+        let verdicts =
+            verdicts.chain(listing.has_unstarted().then(|| self.terms.unfinished_service(VerdictState::Unstarted)));
         verdicts.chain(files.is_empty().then_some(Verdict::NoFiles)).min().map_or(Ok(()), Err)
     }
 

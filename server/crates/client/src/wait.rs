@@ -3,6 +3,7 @@
 
 mod notices;
 pub mod quorum;
+mod services;
 pub mod verdict;
 
 use std::collections::BTreeSet;
@@ -103,7 +104,10 @@ impl<'a> Wait<'a> {
     ///
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn published(&self, PublishOut { file, changed, stages }: &PublishOut) -> Result<Subject, ClientError> {
+    pub async fn published(
+        &self,
+        PublishOut { file, changed, stages, .. }: &PublishOut,
+    ) -> Result<Subject, ClientError> {
         let mut subject = Subject::published(file, stages.clone());
         if !changed && stages.is_none() {
             let ended = self.retry(|| self.client.stages(&file.id)).await?;
@@ -157,6 +161,18 @@ impl<'a> Wait<'a> {
             }
         }
         self.follow_delivery(subject).await
+    }
+
+    /// Waits for another member of a set that has been published, within the same limit. It may have another owner.
+    ///
+    /// # Errors
+    /// See [`Self::follow`].
+    pub async fn follow_companion(&self, PublishOut { file, stages, .. }: &PublishOut) -> Result<Subject, ClientError> {
+        let client = self.client.acting_for(file.owner_id.parse().ok());
+        let wait = Wait { started: self.started, ..Wait::start(&client, self.terms) };
+        let mut subject = Subject::published(file, stages.clone());
+        wait.follow(&mut subject, |_line| ()).await?;
+        Ok(subject)
     }
 
     /// Reports the absent machines before a long poll or a rollout, whose version will wait for them after the promotion.

@@ -31,7 +31,7 @@ pub struct Finding {
 pub enum Service {
     Healthy(Version),
     Unhealthy(Version, String),
-    /// The machine is offline, in a change, or on a candidate.
+    /// The machine is offline, drained, in a change, or on a candidate.
     Unknown,
 }
 

@@ -56,6 +56,7 @@ impl From<fleet::MachineOut> for MachineOut {
         }: fleet::MachineOut,
     ) -> Self {
         Self {
+            drain: None,
             id,
             name,
             state,
@@ -159,6 +160,7 @@ impl From<RolloutOut> for DeliveryOut {
             counts,
             machines,
             only_stored: false,
+            removed: false,
             halt: None,
             notes: Vec::new(),
             stages: None,
@@ -274,7 +276,7 @@ impl From<DeliveryMachine> for RolloutMachine {
 
 impl From<names::PublishOut> for PublishOut {
     fn from(names::PublishOut { file, changed }: names::PublishOut) -> Self {
-        Self { file, changed, stages: None }
+        Self { file, changed, stages: None, with: Vec::new() }
     }
 }
 

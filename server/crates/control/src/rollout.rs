@@ -8,4 +8,5 @@ pub mod gate;
 pub mod last_good;
 pub mod participant;
 pub mod services;
+pub mod set;
 mod trial;

@@ -10,7 +10,10 @@ use grapevine_control::wire::deploy_report::{Activity, Content, Definition, Depl
 use grapevine_control::wire::deploy_status::{Details, Disk, LiveRelease};
 use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
 use grapevine_control::wire::service::{Membership, Presence};
-use grapevine_control::wire::slot::{Cause, Change, Grant, Made, NameReport, Outage, Proof, ServiceReport, SlotReport};
+use grapevine_control::wire::set::Tie;
+use grapevine_control::wire::slot::{
+    Cause, Change, Grant, Made, Maintenance, NameReport, Outage, Proof, ServiceReport, SlotReport,
+};
 use grapevine_control::wire::status_message::{MAX_POLICY_BYTES, ToMachine, ToServer};
 use grapevine_control::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{Claim, HoldMark, Need, PolicyRecord, TurnOrder};
@@ -149,7 +152,17 @@ fn service() -> ServiceReport {
     let names =
         vec![NameReport { wants: Some(CHANGE), after: vec![0], made, ..NameReport::new(info().deployments[0]) }];
     let declared = vec!["shop".to_owned()];
-    ServiceReport { declared, names, slot: Some(4), request: Some(5), is_retry: true, outage: Some(Outage::Failed) }
+    ServiceReport {
+        drain: HoldMark::default(),
+        maintenance: Maintenance::Drained,
+        drain_failure: None,
+        declared,
+        names,
+        slot: Some(4),
+        request: Some(5),
+        is_retry: true,
+        outage: Some(Outage::Failed),
+    }
 }
 
 #[test]
@@ -195,8 +208,16 @@ fn corpus_has_every_message_to_a_machine() {
         ToMachine::Policy(info().deployments[0], policy("AA==".to_owned()).into()),
         ToMachine::Unsettled(info().deployments[0], true),
         ToMachine::Grant(Grant { request: 5, serial: 9, names: info().deployments, soak_ms: Some(300) }),
-        ToMachine::Admission(admitted),
+        ToMachine::Admission(admitted.clone()),
         ToMachine::Settled(info().deployments[0], CHANGE),
+        ToMachine::SetOffer { offer: admitted, has_slot: true, set: info().deployments },
+        ToMachine::Ties(
+            info().deployments[0],
+            Version(2),
+            vec![Tie { name: info().deployments[0], file: "key".parse().unwrap(), version: Version(3) }],
+        ),
+        ToMachine::Restart("shop".to_owned(), 7),
+        ToMachine::Drain(HoldMark { at_ms: 9, is_held: true }),
     ];
     check_all::<_, ServerMessage>("server", messages);
 }

@@ -49,6 +49,8 @@ mod candidates;
 pub mod definitions;
 #[doc(hidden)] // internal
 pub mod destination;
+#[doc(hidden)] // internal
+pub mod effects;
 mod error;
 mod known;
 #[doc(hidden)] // internal
@@ -441,8 +443,18 @@ impl Requests for Deployer {
     fn obey(&self, request: ToMachine) {
         let now_ms = self.now_ms();
         match request {
-            ToMachine::Offer(offer) => self.change(|candidates| candidates.receive_offer(*offer, true, now_ms)),
-            ToMachine::Admission(offer) => self.change(|candidates| candidates.receive_offer(*offer, false, now_ms)),
+            ToMachine::Offer(offer) => {
+                self.change(|candidates| candidates.receive_offer(*offer, true, Vec::new(), now_ms));
+            }
+            ToMachine::Admission(offer) => {
+                self.change(|candidates| candidates.receive_offer(*offer, false, Vec::new(), now_ms));
+            }
+            ToMachine::SetOffer { offer, has_slot, set } => {
+                self.change(|it| it.receive_offer(*offer, has_slot, set, now_ms));
+            }
+            ToMachine::Ties(name, version, ties) => {
+                self.candidates.lock().tell(&[name], |it| it.receive_ties(version, ties.clone()));
+            }
             ToMachine::Grant(grant) => {
                 self.candidates.lock().tell(&grant.names, |orders| orders.receive_grant(grant.clone()));
                 let mut statuses = self.statuses.lock();
@@ -456,7 +468,11 @@ impl Requests for Deployer {
                 self.change(|candidates| candidates.receive_end(&end, reporter));
             }
             ToMachine::Turn(order) => self.candidates.lock().tell(&[order.name], |it| it.receive(order, now_ms)),
-            ToMachine::Hold(mark) => self.candidates.lock().receive_hold(mark),
+            ToMachine::Hold(mark) => self.candidates.lock().tell_all(|it| it.hold = it.hold.max(mark)),
+            ToMachine::Drain(mark) => self.candidates.lock().tell_all(|it| it.drain = it.drain.max(mark)),
+            ToMachine::Restart(service, counter) => {
+                self.candidates.lock().tell_all(|it| it.receive_restart(service, counter));
+            }
             ToMachine::Policy(name, record) => self.candidates.lock().receive_policy(name, record),
             ToMachine::Unsettled(name, is_unsettled) => self.change(|it| it.receive_unsettled(name, is_unsettled)),
             _ => {}

@@ -10,9 +10,12 @@ use grapevine_control::wire::delivery::{DeliveryMachine, SkipCause, UNKNOWN_NAME
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health, MISCONFIGURED, waiting_for};
 use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::release_status::ReleaseState;
-use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::rollout::{Rollout, Trial};
 use grapevine_control::wire::service::Presence;
+use grapevine_control::wire::turn::Need;
+use grapevine_control::wire::verdict::VerdictState;
 use grapevine_control::wire::wait::{WAITING, Wait, WaitReason};
+use grapevine_storage::store::releases::Release;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
@@ -139,24 +142,94 @@ impl Delivery<'_> {
         machine.records.get(&self.key?).filter(|record| record.runs.as_ref().is_none_or(|runs| runs.file == *self.file))
     }
 
-    /// Returns the state of a machine that deploys the name, or `None` if the name refers to another file there.
-    pub(crate) fn release_state(
+    /// Judges a machine that deploys the name. Returns `None` if the name refers to another file there.
+    pub(crate) fn judge(
         &self,
         id: &PeerId,
         machine: &Machine,
-        staged: Option<&Rollout>,
-    ) -> Option<ReleaseState> {
-        let facts =
-            Facts { part: staged.and_then(|staged| machine.part(id, staged)), ..self.assess(id, machine).facts };
+        Release { rollout, promoted, .. }: &Release,
+    ) -> Option<(ReleaseState, VerdictState)> {
+        let mut facts = self.assess(id, machine).facts;
+        let is_promoted = |record: &DeploymentReport| {
+            let runs = record.runs.as_ref().filter(|it| it.version == self.revision.version);
+            let is_calm = record.health == Health::Passed
+                && record.activity == Activity::Idle
+                && record.claim.need != Need::Wanted;
+            is_calm && runs.zip(*promoted).is_some_and(|(runs, id)| runs.rollout.is_none_or(|it| it == id))
+        };
+        facts.part = rollout.as_ref().and_then(|staged| machine.part(id, staged));
+        facts.is_promoted = !facts.is_retrying && facts.record.is_some_and(is_promoted);
+
         let Standing { release, skipped, .. } = facts.standing();
-        matches!(skipped, None | Some(SkipCause::Held)).then_some(release)
+        matches!(skipped, None | Some(SkipCause::Held)).then(|| (release, self.verdict(machine, &facts, release)))
+    }
+
+    fn verdict(&self, machine: &Machine, facts: &Facts<'_>, state: ReleaseState) -> VerdictState {
+        let has = |matches: fn(&DeploymentReport) -> bool| facts.record.is_some_and(matches);
+        let part = facts.part.filter(|part| part.rollout.is_open() || part.is_on_candidate());
+        let has_worked =
+            facts.has_finished() && !facts.is_excluded && part.is_none_or(|it| it.trial.failure().is_none());
+
+        match state {
+            _ if facts.is_held && machine.is_online() && facts.is_unhealthy() => VerdictState::Unhealthy,
+            _ if facts.is_held => VerdictState::Held,
+            ReleaseState::Failed if has_worked => VerdictState::Unhealthy,
+            ReleaseState::Failed => VerdictState::Failed,
+            _ if facts.has_departed => VerdictState::Undeployed,
+            _ if self.key.is_some_and(|it| machine.is_in_maintenance(it)) => VerdictState::Drained,
+            ReleaseState::Offline if machine.state == MachineState::Stopped => VerdictState::Stopped,
+            ReleaseState::Offline => VerdictState::Offline,
+            ReleaseState::Reconnecting => VerdictState::Reconnecting,
+            _ if has(|it| it.has(Presence::Incomplete)) => VerdictState::Unstarted,
+            _ if facts.is_waiting() && (facts.is_halted || self.wait(machine).is_some_and(Wait::is_blocked)) => {
+                VerdictState::Blocked
+            }
+            _ if part.is_some_and(|it| it.rollout.is_open()) => VerdictState::RollingOut,
+            ReleaseState::Live | ReleaseState::Healthy if has(|it| it.drift.is_some()) => VerdictState::Drifted,
+            ReleaseState::Live | ReleaseState::Healthy => VerdictState::Live,
+            ReleaseState::Trying
+            | ReleaseState::Deploying
+            | ReleaseState::Ready
+            | ReleaseState::Downloading
+            | ReleaseState::Pending => VerdictState::Changing,
+        }
+    }
+
+    /// Explains the result of [`Self::judge`] in one line.
+    pub(crate) fn explain(
+        &self,
+        id: &PeerId,
+        machine: &Machine,
+        rollout: Option<&Rollout>,
+        (state, verdict): (ReleaseState, VerdictState),
+    ) -> Option<String> {
+        let of_version = || self.row(*id, machine, 0).detail;
+        let of_trial = rollout.and_then(|it| it.trials.get(id)).and_then(Trial::failure);
+        let text = match (verdict, state) {
+            (VerdictState::Live, _) => return None,
+            (VerdictState::Failed, _) => of_trial.map_or_else(of_version, str::to_owned),
+            (VerdictState::Unhealthy, _) => self.record(machine)?.health.reason()?,
+            (VerdictState::Drifted, _) => self.record(machine)?.drift.clone()?,
+            (VerdictState::Offline | VerdictState::Stopped | VerdictState::Reconnecting, _) => absence(machine),
+            (VerdictState::Drained, _) => describe_drain(machine),
+            (VerdictState::RollingOut, ReleaseState::Healthy) => "healthy; waiting for the promotion".to_owned(),
+            (VerdictState::RollingOut, ReleaseState::Trying) => "trying the candidate".to_owned(),
+            (VerdictState::RollingOut, ReleaseState::Ready) => "waiting for its trial".to_owned(),
+            (VerdictState::RollingOut, _) => self
+                .record(machine)?
+                .awaited
+                .as_deref()
+                .map_or_else(|| "downloading and unpacking".to_owned(), waiting_for),
+            _ => of_version(),
+        };
+        text.lines().next().map(printable)
     }
 
     pub(crate) fn error(&self, id: &PeerId, machine: &Machine) -> Option<String> {
         error(&self.assess(id, machine))
     }
 
-    /// Returns `None` if the name refers to another file on the machine.
+    /// Returns `None` if the machine is held or has left, or the name refers to another file there.
     pub(crate) fn finding(
         &self,
         id: &PeerId,
@@ -165,13 +238,13 @@ impl Delivery<'_> {
     ) -> Option<Finding> {
         let assessment = self.assess(id, machine);
         let record = assessment.facts.record;
-        let Standing { delivery, skipped, .. } = assessment.standing;
-        // A release that became unhealthy later is announced as such.
-        let failure = if delivery == RolloutState::Failed && !assessment.facts.has_finished() {
-            error(&assessment)
-        } else {
-            None
-        };
+        let Standing { release, skipped, .. } = assessment.standing;
+        let is_watched = machine.is_online() && !machine.is_draining();
+        // The facts have no rollout, which announces its own failures.
+        let has_failed = self.verdict(machine, &assessment.facts, release) == VerdictState::Failed;
+        let failure = if has_failed && is_watched { error(&assessment) } else { None };
+
+        // The verdict has only the worst state, but a machine can fail a version and be unhealthy on the one before.
         let service = match record.and_then(|record| Some((record, record.runs.as_ref()?.version))) {
             Some((record, _)) if record.activity != Activity::Idle || record.candidate().is_some() => Service::Unknown,
             // A first release stays linked if it fails, which is no second piece of news.
@@ -179,7 +252,7 @@ impl Delivery<'_> {
             Some((record, _)) if record.health > Health::Unknown && machine.repeats_health(record, is_published) => {
                 Service::Unknown
             }
-            Some((record, version)) if machine.is_online() && record.health != Health::Unknown => {
+            Some((record, version)) if is_watched && record.health != Health::Unknown => {
                 record.health.reason().map_or(Service::Healthy(version), |reason| Service::Unhealthy(version, reason))
             }
             Some(_) | None => Service::Unknown,
@@ -259,6 +332,9 @@ impl Delivery<'_> {
             return waiting_for(name);
         }
         match assessment.standing.delivery {
+            RolloutState::Fetching if self.key.is_some_and(|it| machine.is_in_maintenance(it)) => {
+                describe_drain(machine)
+            }
             RolloutState::Fetching if holds && deploys && machine.has_condition(ConditionCode::ConfigInvalid) => {
                 format!("{MISCONFIGURED}; the list of machines has the cause")
             }
@@ -310,6 +386,10 @@ impl Delivery<'_> {
             RolloutState::Done => "announcement only; holds no bytes without a data directory".to_owned(),
         }
     }
+}
+
+fn describe_drain(machine: &Machine) -> String {
+    format!("drained; it changes nothing before {}", Hint::client("machines undrain").operand(&machine.name))
 }
 
 fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>) -> String {

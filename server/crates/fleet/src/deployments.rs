@@ -6,6 +6,7 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_control::notify::Finding;
 use grapevine_control::notify::absence::Attendance;
+use grapevine_control::wire::notification::Absent;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_storage::store::Store;
@@ -78,7 +79,7 @@ impl Fleet {
     /// Counts the machines that deploy a name by their state, and describes the `listed` ones.
     #[doc(hidden)]
     pub fn release(&self, release: &Release, listed: Listed) -> Listing {
-        self.0.roster.lock().release(&release.latest, release.rollout.as_ref(), listed)
+        self.0.roster.lock().release(release, listed)
     }
 
     /// Returns the files whose deployments have changed since the previous call.
@@ -93,7 +94,7 @@ impl Fleet {
     }
 
     #[doc(hidden)] // internal
-    pub fn attendance(&self, announced: &BTreeSet<String>) -> BTreeMap<String, Attendance> {
+    pub fn attendance(&self, announced: &Absent) -> Attendance {
         self.0.roster.lock().attendance(announced)
     }
 

@@ -6,10 +6,14 @@ mod deployers;
 mod deployments;
 mod file_states;
 #[doc(hidden)] // internal
+pub mod followers;
+#[doc(hidden)] // internal
 pub mod holds;
 pub mod link;
 mod machine;
 mod names;
+#[doc(hidden)] // internal
+pub mod orders;
 mod released;
 mod rollout_driver;
 mod roster;
@@ -55,6 +59,8 @@ use crate::deployments::Recorder;
 pub use crate::rollout_driver::Audience;
 #[doc(hidden)]
 pub use crate::roster::releases::{Listed, Listing};
+#[doc(hidden)] // internal
+pub use crate::roster::service_status::Part as ServicePart;
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};
@@ -225,7 +231,8 @@ impl Fleet {
     /// Describes the delivery of a file's latest version, without its machines.
     #[doc(hidden)] // internal
     pub fn delivery_summary(&self, latest: &FileRecord) -> DeliveryOut {
-        roster::summarise(latest, self.counts(latest))
+        let roster = self.0.roster.lock();
+        roster.summarise(latest, roster.counts(latest))
     }
 
     /// Returns the online machines that are too old to report.

@@ -14,7 +14,7 @@ use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::Disk;
 use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::rollout::Rollout;
-use grapevine_control::wire::roster::StoredMachine;
+use grapevine_control::wire::roster::{StoredMachine, Suffix};
 use grapevine_control::wire::slot::{Change, SlotReport};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{Order, Progress, RolloutId, progress_in};
@@ -49,6 +49,8 @@ pub(crate) struct Machine {
     pub(crate) filter: Option<NameFilter>,
     /// The unique display name.
     pub(crate) name: String,
+    /// The suffix that it keeps until it reports another name.
+    pub(crate) suffix: Suffix,
     /// The cluster member that issued the peer's certificate.
     pub(crate) member: Option<PeerId>,
     /// The labels of that member. `None` until the machine has reported.
@@ -77,8 +79,12 @@ pub(crate) struct Machine {
     pub(crate) unhealthy: BTreeSet<NameKey>,
     /// For each name, the last version that was unhealthy here and did not recover. It stays failed after the next change.
     pub(crate) unrecovered: BTreeMap<NameKey, Version>,
+    /// The files that it has stopped deploying, each with the latest version at that time.
+    pub(crate) removed: BTreeMap<FileId, Version>,
     /// The stored hold. The machine may know a later one, as after a restore.
     pub(crate) hold: Hold,
+    /// The stored drain, likewise.
+    pub(crate) drain: Hold,
     pub(crate) disks: Vec<Disk>,
     pub(crate) zone: Option<Zone>,
     pub(crate) standings: Standings,
@@ -133,6 +139,10 @@ pub(crate) struct Trials {
     pub(crate) told_settled: Vec<(NameKey, Change)>,
     pub(crate) told_unsettled: BTreeMap<NameKey, bool>,
     pub(crate) told_hold: HoldMark,
+    pub(crate) told_drain: HoldMark,
+    pub(crate) told_restarts: BTreeMap<String, u64>,
+    /// The version of the latest inquiry that was answered for each name.
+    pub(crate) told_ties: BTreeMap<NameKey, Version>,
     /// The time of the latest policy record that was sent for each name.
     pub(crate) told_policies: BTreeMap<NameKey, u64>,
 }
@@ -166,6 +176,7 @@ impl Machine {
             info,
             filter: None,
             name: String::new(),
+            suffix: Suffix::None,
             member: None,
             labels: None,
             is_enrolled_ephemeral: None,
@@ -183,7 +194,9 @@ impl Machine {
             waits: BTreeMap::new(),
             unhealthy: BTreeSet::new(),
             unrecovered: BTreeMap::new(),
+            removed: BTreeMap::new(),
             hold: Hold::default(),
+            drain: Hold::default(),
             disks: Vec::new(),
             zone: None,
             standings: Standings::default(),
@@ -200,6 +213,8 @@ impl Machine {
         machine.unrecovered.extend(stored.unrecovered);
         machine.set_info(MachineInfo { neighbours: Vec::new(), conditions: Vec::new(), ..info });
         machine.restore_records(stored.deployments);
+        machine.removed = stored.removed;
+        machine.suffix = stored.suffix;
         machine
     }
 
@@ -217,6 +232,8 @@ impl Machine {
             deployments: self.records.values().cloned().collect(),
             abilities: self.abilities,
             unrecovered: self.unrecovered.clone().into_iter().collect(),
+            removed: self.removed.clone(),
+            suffix: self.suffix,
         }
     }
 
@@ -226,6 +243,9 @@ impl Machine {
         self.records.retain(|name, _| info.deployments.contains(name));
         self.unhealthy.retain(|name| info.deployments.contains(name));
         self.unrecovered.retain(|name, _| info.deployments.contains(name));
+        if self.info.name != info.name {
+            self.suffix = Suffix::None;
+        }
         self.info = info;
     }
 
@@ -441,13 +461,14 @@ impl Machine {
             labels: self.labels.clone().unwrap_or_default(),
             zone: self.zone.clone(),
             hold: self.hold(),
+            drain: self.drain(),
             deployments,
             services: self.services(),
             runs: self.running(),
         }
     }
 
-    fn running(&self) -> Vec<RunningOut> {
+    pub(crate) fn running(&self) -> Vec<RunningOut> {
         let describe = |record: &DeploymentReport| {
             let name = record.definitions.first()?.name.clone();
             let content = record.runs.as_ref()?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_base::hint::Hint;
 use grapevine_control::rollout::coordinator::HEARTBEAT_MS;
-use grapevine_control::rollout::gate::{self, Coordination, Findings, Ledger, View};
+use grapevine_control::rollout::gate::{self, Findings, Ledger, View};
 use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::status_message::ToMachine;
@@ -87,7 +87,7 @@ impl Fleet {
             && let Ok(row) = RESTORED.parse()
         {
             let slots = self.0.roster.lock().presumed_slots();
-            store.coordinate(row, |stored, _| stored.turns.slots = slots).await?;
+            store.coordinate(row, move |stored, _| stored.turns.slots.clone_from(&slots)).await?;
         }
         store.mark_database().await
     }
@@ -214,8 +214,9 @@ impl<B: Backend> Driver<B> {
 
     /// Returns whether there is nothing to do until a machine reports or a rollout begins.
     async fn step_all(&mut self) -> Result<bool, StoreError> {
-        // Read before the database, which therefore has every rollout that these reports can be about.
+        // Read before the database, which therefore has every rollout and set that these reports can be about.
         let unended = self.backend.roster(|roster| roster.unended_trials());
+        let inquiries = self.backend.roster(|roster| roster.inquiries());
         let agenda = self.backend.agenda().await?;
         let read_at = Instant::now();
         let newer = self.backend.roster(|roster| roster.exchange_policies(&agenda.records));
@@ -224,7 +225,7 @@ impl<B: Backend> Driver<B> {
         }
         self.announce_settings(&agenda);
 
-        let Agenda { files, policies, holds, now_ms: read_ms, .. } = agenda;
+        let Agenda { files, policies, holds, orders, now_ms: read_ms, .. } = agenda;
         let active: BTreeSet<_> =
             files.iter().filter(|(_, it)| it.rollout.is_some()).map(|(file, _)| file.clone()).collect();
         self.serve_candidates(&files);
@@ -243,6 +244,8 @@ impl<B: Backend> Driver<B> {
             for (machine, hold) in &holds {
                 roster.set_hold(*machine, hold.clone());
             }
+            roster.set_orders(&orders);
+            roster.answer_inquiries(inquiries, &orders);
             let services = roster.services(&policies);
             let view = if is_idle {
                 View { services, ..View::default() }
@@ -389,7 +392,7 @@ impl<B: Backend> Driver<B> {
     /// Commits a step unless it would change nothing. Returns what is stored, the findings and the database's time.
     async fn step(&self, known: Ledger, view: View, now_ms: u64) -> Result<(Ledger, (Findings, u64)), StoreError> {
         let mut tried = known.clone();
-        tried.values_mut().for_each(Coordination::end_stale_rollout);
+        gate::end_stale_rollouts(&mut tried);
         let findings = gate::step(&mut tried, &view, now_ms);
         if tried == known {
             return Ok((known, (findings, now_ms)));

@@ -5,11 +5,13 @@ mod discovery;
 mod findings;
 mod gate_view;
 mod last_reports;
+mod orders;
 mod publishing;
 mod records;
 mod rejections;
 pub(crate) mod releases;
 pub(crate) mod reports;
+pub(crate) mod service_status;
 pub(crate) mod services;
 mod sharing;
 mod standings;
@@ -86,6 +88,8 @@ pub(crate) struct Roster {
     unrecorded: Unrecorded,
     /// Why the rollout of each name begins no further trial.
     stalled: BTreeMap<NameKey, Arc<Wait>>,
+    /// The stored restart counters.
+    restarts: BTreeMap<String, u64>,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
     done_seconds: Histogram,
@@ -113,6 +117,7 @@ impl Roster {
             unsaved: BTreeSet::new(),
             unrecorded: Unrecorded::default(),
             stalled: BTreeMap::new(),
+            restarts: BTreeMap::new(),
             origin_rejections: None,
             done_seconds: Histogram::new(summary::DONE_BUCKETS),
             names_changed: true,
@@ -181,13 +186,17 @@ impl Roster {
     }
 
     pub(crate) fn list(&mut self) -> Vec<MachineOut> {
+        self.list_where(|_| true)
+    }
+
+    pub(crate) fn list_where(&mut self, is_wanted: impl Fn(&PeerId) -> bool) -> Vec<MachineOut> {
         self.refresh_names();
         self.refresh_standings();
         let out = |(id, machine): (&PeerId, &Machine)| {
             let last_rejection = machine.info.rejections.as_ref().map(|rejections| self.last_rejection(rejections));
             machine.out(*id, last_rejection)
         };
-        self.machines.iter().map(out).collect()
+        self.machines.iter().filter(|(id, _)| is_wanted(id)).map(out).collect()
     }
 
     pub(crate) fn counts(&self, file: &FileRecord) -> RolloutCounts {
@@ -205,7 +214,21 @@ impl Roster {
         let only_stored = counts.expected > 0 && !machines.iter().zip(self.machines.values()).any(uses);
         let notes = if latest == file.version { self.notes(file) } else { Vec::new() };
         let superseded = latest > file.version;
-        DeliveryOut { superseded, machines, only_stored, notes, halt: delivery.halt, ..summarise(file, counts) }
+        DeliveryOut { superseded, machines, only_stored, notes, halt: delivery.halt, ..self.summarise(file, counts) }
+    }
+
+    /// Describes a delivery without its machines.
+    pub(crate) fn summarise(&self, file: &FileRecord, counts: RolloutCounts) -> DeliveryOut {
+        let delivery = DeliveryOut {
+            id: file.id.to_string(),
+            filename: file.name.clone(),
+            owner_id: file.owner.to_string(),
+            version: file.version.0,
+            size_bytes: file.size_bytes,
+            removed: self.is_removed(file, counts),
+            ..DeliveryOut::default()
+        };
+        delivery.with_counts(counts)
     }
 
     /// Returns the positions of the latest versions whose deliveries are complete.
@@ -327,17 +350,4 @@ impl Roster {
             changes.set_machine(id, machine, self.forgotten.get(&id).copied());
         }
     }
-}
-
-/// Describes a delivery without its machines.
-pub(crate) fn summarise(file: &FileRecord, counts: RolloutCounts) -> DeliveryOut {
-    let delivery = DeliveryOut {
-        id: file.id.to_string(),
-        filename: file.name.clone(),
-        owner_id: file.owner.to_string(),
-        version: file.version.0,
-        size_bytes: file.size_bytes,
-        ..DeliveryOut::default()
-    };
-    delivery.with_counts(counts)
 }

@@ -43,6 +43,8 @@ pub(crate) struct Facts<'a> {
     pub(crate) is_halted: bool,
     /// Whether the version is a fleet configuration whose changes wait for a turn.
     pub(crate) is_held_up: bool,
+    /// Whether it is healthy on the candidate that has become the version, or has just accepted that.
+    pub(crate) is_promoted: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -154,6 +156,7 @@ impl Facts<'_> {
             _ if !self.is_online() => self.presence.absence(),
             RolloutState::Failed => ReleaseState::Failed,
             RolloutState::Done => ReleaseState::Live,
+            _ if self.is_promoted => ReleaseState::Healthy,
             _ if self.is_waiting() => ReleaseState::Ready,
             RolloutState::Fetching if self.holds => ReleaseState::Deploying,
             RolloutState::Fetching => ReleaseState::Downloading,
@@ -188,7 +191,7 @@ impl Facts<'_> {
         self.record.is_none_or(DeploymentReport::is_working)
     }
 
-    fn is_unhealthy(&self) -> bool {
+    pub(crate) fn is_unhealthy(&self) -> bool {
         self.record.is_some_and(|record| record.health > Health::Unknown)
     }
 

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
-use grapevine_control::wire::roster::StoredMachine;
+use grapevine_control::wire::roster::{StoredMachine, Suffix};
 use grapevine_storage::sqlite::connections::uri;
 use grapevine_storage::sqlite::quarantine::quarantine;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params};
@@ -17,7 +17,7 @@ use tracing::warn;
 
 use crate::file_states::FileStates;
 use crate::machine::Machine;
-use crate::names::unique_names;
+use crate::names::{Named, plain_name, unique_names};
 use crate::versions::{Slot, VersionIndex};
 
 /// File name of the roster database in the data directory.
@@ -223,22 +223,27 @@ pub struct MachineVersion {
 /// Fails if the database exists but cannot be read.
 pub fn machine_versions(data_dir: &Path) -> Result<Vec<MachineVersion>, StoreError> {
     let Loaded { machines, .. } = load(&data_dir.join(ROSTER_FILE))?;
-    let described: Vec<_> = machines.iter().map(|(id, machine)| (*id, machine.source, &machine.info)).collect();
-    let versions = unique_names(&described).into_iter().zip(&machines).map(|(name, (id, machine))| MachineVersion {
-        id: machine.member.unwrap_or(*id),
-        name,
-        version: machine.info.version.clone(),
+    let versions = unique_names(&machines).into_iter().zip(&machines).map(|(Named { name, .. }, (id, machine))| {
+        MachineVersion { id: machine.member.unwrap_or(*id), name, version: machine.info.version.clone() }
     });
     Ok(versions.collect())
 }
 
-/// Returns the display name and member ID of each cluster member in the stored roster. Blocking.
+/// Returns the display name and member ID of each cluster member in the stored roster. One whose namesakes have been
+/// forgotten is also listed without its suffix. Blocking.
 ///
 /// # Errors
 /// Fails if the database exists but cannot be read.
 pub fn member_names(data_dir: &Path) -> Result<Vec<(String, PeerId)>, StoreError> {
     let Loaded { machines, .. } = load(&data_dir.join(ROSTER_FILE))?;
-    let described: Vec<_> = machines.iter().map(|(id, machine)| (*id, machine.source, &machine.info)).collect();
-    let named = unique_names(&described).into_iter().zip(machines.values());
-    Ok(named.filter_map(|(name, machine)| Some((name, machine.member?))).collect())
+    let names = unique_names(&machines).into_iter().map(|named| named.name);
+    let mut members: Vec<_> = names.zip(machines.values().map(|machine| machine.member)).collect();
+
+    let mut aliases = BTreeMap::new();
+    for (id, machine) in &machines {
+        let member = if machine.suffix == Suffix::None { None } else { machine.member };
+        aliases.entry(plain_name(id, machine)).and_modify(|ambiguous| *ambiguous = None).or_insert(member);
+    }
+    members.extend(aliases);
+    Ok(members.into_iter().filter_map(|(name, member)| Some((name, member?))).collect())
 }

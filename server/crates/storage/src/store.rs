@@ -34,7 +34,9 @@ pub mod multi_host;
 pub mod names;
 #[doc(hidden)]
 pub mod notes;
+mod orders;
 pub mod outbox;
+mod parked;
 mod policies;
 pub mod precondition;
 #[doc(hidden)]

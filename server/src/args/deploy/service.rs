@@ -40,7 +40,8 @@ pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>, existence: Existenc
     let reader = Reader::new(&mut table, fleet, existence)?;
     let written = read(table.clone(), Reader { existence: Existence::Ignored, ..reader })?;
     // The programs and users of a service that has been removed need not exist any more.
-    let is_gone = written.iter().all(|target| target.removal.is_some() && !target.has_releases());
+    let is_gone =
+        written.iter().all(|target| target.removal.is_some() && (reader.is_remote() || !target.has_releases()));
     match reader.existence {
         Existence::Ignored => Ok(Vec::new()),
         _ if is_gone => Ok(written),

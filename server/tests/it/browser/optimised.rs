@@ -81,3 +81,17 @@ async fn module_that_failed_to_load_can_be_retried() {
     browser.click_button("Try again").await;
     browser.wait_for_text("event-row", "started").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the optimised dashboard; `make test-dashboard` runs it"]
+async fn deployed_name_loads_its_parser_and_opens_releases() {
+    let fleet = Fleet::open(0, &[]);
+    let target = tempfile::tempdir().unwrap();
+    let _peer = fleet.peer("web-1", &["--deploy", &format!("alice/site={}", target.path().join("live").display())]);
+    let file = fleet.upload("site", b"one").await;
+    fleet.wait_for_rollout(&file, |delivery| delivery.done == 1).await;
+
+    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+    browser.wait_for_text("release-row", "Live on 1 of 1").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}

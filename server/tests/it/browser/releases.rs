@@ -36,7 +36,7 @@ fn push(workspace: &Workspace, status: i32, directive: &str, message: &str) {
     assert_eq!(command.arg(message).output().unwrap().status.code(), Some(status));
 }
 
-async fn sign_in(fleet: &Fleet, token: &str) -> Browser {
+pub(super) async fn sign_in(fleet: &Fleet, token: &str) -> Browser {
     let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
     browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
     browser

@@ -43,6 +43,8 @@ async fn uploads_are_refused_during_an_outage_and_succeed_right_after_it() {
     let file = host.upload("before", b"before").await;
     server.crash();
     assert_outage_is_reported(&host).await;
+    let metrics = host.get_response("/metrics").await.text().await.unwrap();
+    assert!(metrics.contains("\ngrapevine_ready 0") && !metrics.contains("grapevine_deployed_names"), "{metrics}");
     server.restart();
     assert_recovered(&host).await;
 

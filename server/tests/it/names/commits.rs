@@ -275,7 +275,8 @@ async fn openapi_describes_dry_runs_and_deltas() {
     let put = &api["paths"]["/names/{name}"]["put"];
     assert!(put["requestBody"]["content"][shared::wire::delta_upload::MEDIA_TYPE].is_object(), "{put}");
     let choices = &put["responses"]["200"]["content"]["application/json"]["schema"]["oneOf"];
-    let references = ["PublishOut", "DiffOut"].map(|name| json!({ "$ref": format!("#/components/schemas/{name}") }));
+    let references =
+        ["PublishOut", "DiffOut", "MemberIn"].map(|name| json!({ "$ref": format!("#/components/schemas/{name}") }));
     assert_eq!(*choices, json!(references));
     let response = fleet.request(Method::PUT, "/names/a?dry_run=true").body("x").send().await.unwrap();
     let diff: Value = response.json().await.unwrap();

@@ -3,6 +3,7 @@
 use dashboard::{format, views};
 use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
+use shared::wire::overview::Overview;
 
 use crate::components::reactive::{click, flag, keyed, memo, part, text};
 use crate::components::shell_commands::Curl;
@@ -44,6 +45,8 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
         _ => "No older deliveries.",
     };
     let entries = |page: &Page<DeliveryOut>| page.items.iter().map(|it| (it.id.clone(), it.clone())).collect();
+    let roster = memo(move || session.model.with(|model| model.overview().map(Overview::machine_counts)));
+    let item = move |delivery: &DeliveryOut| views::delivery::item(delivery, &roster.get().unwrap_or_default());
     let command = Signal::derive(move || {
         vec![format!("curl {}", format::quoted(&format!("{}/rollouts?{}", server_url::api(), query.get())))]
     });
@@ -55,7 +58,7 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
             </div>
             {part(move || page.status("the deliveries"))}
             {part(move || page.map(|page| page.items.is_empty())?.then(|| view! { <p class="muted">{empty()}</p> }))}
-            <ul class="rollouts">{keyed(move || page.map(entries).unwrap_or_default(), views::delivery::item)}</ul>
+            <ul class="rollouts">{keyed(move || page.map(entries).unwrap_or_default(), item)}</ul>
             <div class="deeds">
                 <button type="button" hidden=flag(move || later_pages.with(Vec::is_empty)) on:click=newer>"Newer"</button>
                 <button type="button" hidden=flag(move || next.with(Option::is_none)) on:click=older>"Older"</button>

@@ -1,7 +1,10 @@
-//! The details panel of one machine, with the actions that hold and forget it.
+//! The details panel of one machine, with the actions that drain, hold and forget it.
 
+use dashboard::releases::blockage::Remedy;
 use dashboard::route::Tab;
 use dashboard::views;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::order::DrainState;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::ev::SubmitEvent;
 use leptos::prelude::*;
@@ -9,16 +12,20 @@ use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 
 use super::Roster;
-use crate::components::confirm::on_escape;
+use crate::components::confirm::{confirmed, on_escape};
 use crate::components::focus;
 use crate::components::list_controls::text_field;
-use crate::components::reactive::{click, flag, memo, part, text};
+use crate::components::reactive::{click, flag, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
+use crate::pages::remedies;
 use crate::pages::requests::RequestScope;
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_events};
 use crate::session::Session;
 use crate::{rest, server_url, user};
+
+const DRAIN_CONSEQUENCE: &str =
+    "The machine takes its services out of use in their turns, and keeps those turns until you undrain it.";
 
 pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
     let machine = memo(move || roster.map(|all| all.iter().find(|machine| machine.id == id).cloned()).flatten());
@@ -54,11 +61,38 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
             {part(move || deployments.status("the deployments"))}
             {part(move || deployments.map(|releases| views::releases::deployments(releases, &defined())))}
             {part(move || roster.map(|all| views::roster::details(all, id, age_s, &label)))}
+            {remedies::of_wait(session, memo(move || machine.get()?.drain?.wait))}
+            {drain_button(session, id, machine)}
             <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>
             <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
         </section>
     }
     .into_any()
+}
+
+fn drain_button(session: Session, id: PeerId, machine: Memo<Option<MachineOut>>) -> AnyView {
+    let requests = RequestScope::new();
+    // Whether the button drains or undrains. The server refuses to drain a held machine.
+    let offer = move || {
+        let MachineOut { drain, hold, deployments, .. } = machine.get()?;
+        let is_ordered = drain.is_some_and(|it| it.state != DrainState::Undraining);
+        (is_ordered || (hold.is_none() && !deployments.is_empty())).then_some(!is_ordered)
+    };
+
+    let button = move |drains: bool| {
+        let (label, consequence, done) = if drains {
+            ("Drain", DRAIN_CONSEQUENCE, "Ordered the drain. Wait for “drained” before you stop the machine.")
+        } else {
+            ("Undrain", Remedy::Undrain.consequence(), "Ended the drain.")
+        };
+        let send = move || {
+            requests.act(session, done.to_owned(), async move |_| rest::fleet::set_drain(id, drains).await);
+            focus_soon("machine-title");
+        };
+        confirmed(label.to_owned(), consequence, Box::new(send))
+    };
+    view! { <div class="deeds needs-admin">{rows(move || Vec::from_iter(offer()), bool::to_string, button)}</div> }
+        .into_any()
 }
 
 fn hold_form(session: Session, id: PeerId, name: Memo<String>, is_held: Memo<bool>) -> AnyView {

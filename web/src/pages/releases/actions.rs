@@ -1,6 +1,6 @@
 //! The actions on a rollout that need a confirmation.
 
-use dashboard::releases::qualified;
+use dashboard::releases::{qualified, set_warning};
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 
@@ -9,6 +9,7 @@ use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{click, effect, text};
 use crate::rest;
+use crate::rest::versions::Undo;
 
 const CANCEL_ID: &str = "action-cancel";
 
@@ -65,7 +66,8 @@ impl Action {
                 Self::Abort | Self::Hurry if shown.stages.is_some() => control("stages/abort").await,
                 // Publishing the latest version again withdraws a candidate.
                 Self::Abort | Self::Hurry | Self::Dismiss => {
-                    rest::versions::roll_back(&user, &shown, shown.version, self == Self::Hurry).await.map(drop)
+                    let undo = Undo { now: self == Self::Hurry, ..Undo::default() };
+                    rest::versions::roll_back(&user, &shown, shown.version, undo).await.map(drop)
                 }
             }
         });
@@ -102,7 +104,7 @@ pub(super) fn confirmation(
     };
     view! {
         <div class="inline" role="group" aria-labelledby="action-question" data-testid="confirmation">
-            <p id="action-question">{text(move || page.release.map(|it| action.question(it)).unwrap_or_default())}</p>
+            <p id="action-question">{text(move || page.release.map(|it| action.question(it) + set_warning(it).as_str()).unwrap_or_default())}</p>
             <button type="button" class="danger" on:click=click(confirm)>{action.label()}</button>
             <button type="button" class="quiet" id=CANCEL_ID on:click=click(move |_| close())>"Cancel"</button>
         </div>

@@ -7,7 +7,9 @@ use dashboard::releases::{describe_policy, qualified};
 use dashboard::{format, route, views};
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
+use grapevine_control::wire::verdict::{VerdictLevel, VerdictState};
 use leptos::prelude::*;
+use shared::format::printable;
 use shared::ids::FileId;
 
 use super::actions::{Action, confirmation};
@@ -18,6 +20,7 @@ use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{Flag, click, flag, keyed, memo, part, rows, text};
 use crate::components::row_order::RowOrder;
 use crate::components::shell_commands::Curl;
+use crate::pages::remedies;
 use crate::pages::uploads::{Draft, Source, Uploads};
 use crate::recent_frames::{age_s, remaining_s};
 use crate::session::Session;
@@ -59,6 +62,7 @@ pub(super) fn page(session: Session, uploads: Uploads, file: &FileId) -> AnyView
                 </div>
                 {part(move || page.release.status("this name"))}
                 <div class="release-status" data-testid="release-status">{part(move || page.release.map(|it| views::releases::status(it, true)))}</div>
+                {remedies::of_verdict(session, memo(move || page.release.map(|it| it.verdict.clone())))}
                 {part(move || page.release.map(stages))}
                 {part(move || page.release.map(|release| views::releases::errors(&release.machines)))}
                 <div class="deeds" hidden=flag(move || !page.may_change())>{controls(page, uploads, is_editing, pending)}</div>
@@ -87,8 +91,12 @@ fn facts(session: Session, release: &ReleaseOut) -> AnyView {
     let warning = next.and_then(|policy| policy.warning(release.total() as usize));
     let policy = release.open_stages().map(|stages| &stages.policy).or(next);
     let policy = policy.map_or_else(|| "none; all machines at once".to_owned(), describe_policy);
+    let service = |name: &String| {
+        view! { <p class="muted">"Service: "<a href=route::service(name)>{printable(name)}</a></p> }.into_any()
+    };
     view! {
         <p data-testid="release-change">{subject}{views::releases::change(&release.note, &release.changed_at, age_s)}</p>
+        {release.services.iter().map(service).collect::<Vec<_>>()}
         <p class="muted" data-testid="release-policy">"Policy: "{policy}</p>
         {warning.map(|warning| view! { <p class="warning" role="alert" data-testid="policy-warning">"Warning: "{warning}"."</p> })}
         {release.readers.as_ref().map(|readers| view! { <p class="muted">"Readers: "{readers.to_string()}</p> })}
@@ -122,8 +130,8 @@ fn controls(
     // After an abort, the machines are already back on the latest version.
     let remedy = memo(move || {
         let has_failed =
-            page.release.map(|release| release.stages.is_none() && release.count(ReleaseState::Failed) > 0)?;
-        page.history.map(|history| last_good(&history.items)).flatten().filter(|_| has_failed)
+            page.release.map(|release| release.stages.is_none() && release.verdict.state == VerdictState::Failed)?;
+        if has_failed { page.history.map(|history| last_good(&history.items))? } else { None }
     });
     let is_in_turns =
         memo(move || page.release.map(|it| it.open_stages().is_none() && it.count(ReleaseState::Ready) > 0));
@@ -162,7 +170,7 @@ fn publishing(page: NamePage, uploads: Uploads, is_primary: Flag) -> AnyView {
     };
     // During a rollout or after a failure, the latest version is probably not the content that the user means.
     let promotable = move || {
-        let is_settled = page.release.map(|it| it.stages.is_none() && it.count(ReleaseState::Failed) == 0)?;
+        let is_settled = page.release.map(|it| it.stages.is_none() && it.verdict.level != VerdictLevel::Error)?;
         let latest = page.history.map(|history| history.items.first().map(|latest| latest.file.clone()))?;
         if is_settled { latest } else { None }
     };

@@ -50,18 +50,13 @@ impl NamePage {
         page
     }
 
-    /// Returns the user on whose behalf requests run: the owner for an admin.
     pub(super) fn acting_user(self) -> UserId {
-        untrack(|| {
-            let owner = self.release.map(|release| user::parse_user(&release.owner_id)).flatten();
-            owner.filter(|_| user::role() == UserRole::Admin).unwrap_or_else(|| self.session.user.get())
-        })
+        untrack(|| self.release.map(|it| acting_user(self.session, it)).unwrap_or_else(|| self.session.user.get()))
     }
 
     /// Reactive.
     pub(super) fn may_change(self) -> bool {
-        let is_own = self.release.map(|release| release.owner_id == self.session.user.get().as_str());
-        user::permissions().write_files && is_own.is_some_and(|is_own| is_own || user::permissions().admin)
+        self.release.map(|release| may_change(self.session, release)) == Some(true)
     }
 
     /// Sends a request, and reports its result even if the user has left the page.
@@ -87,4 +82,17 @@ impl NamePage {
             self.history.set(rest::releases::history(&self.acting_user(), &id).await);
         }
     }
+}
+
+/// Returns the user on whose behalf requests run: the owner for an admin.
+pub(super) fn acting_user(session: Session, release: &ReleaseOut) -> UserId {
+    match user::parse_user(&release.owner_id) {
+        Some(owner) if user::role() == UserRole::Admin => owner,
+        Some(_) | None => session.user.get(),
+    }
+}
+
+/// Reactive.
+pub(super) fn may_change(session: Session, release: &ReleaseOut) -> bool {
+    user::permissions().write_files && (release.owner_id == session.user.get().as_str() || user::permissions().admin)
 }

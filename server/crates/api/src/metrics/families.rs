@@ -81,6 +81,10 @@ families! {
         "Files in the overlay, excluding deleted ones.";
     MACHINES: Gauge "grapevine_machines" ["state"] SERVERS
         "Machines in the roster that are online, offline or stopped.";
+    SERVICES: Gauge "grapevine_services" ["state"] SERVERS
+        "Declared services, by the state of their verdict.";
+    DEPLOYED_NAMES: Gauge "grapevine_deployed_names" ["state"] SERVERS
+        "Published names that a machine deploys, by the state of their verdict.";
     ROLLOUTS_INCOMPLETE: Gauge "grapevine_rollouts_incomplete" [] SERVERS
         "Files whose latest version an expected machine has not finished, even if it is offline or stopped.";
     ROLLOUTS_FAILED: Gauge "grapevine_rollouts_failed" [] SERVERS

@@ -14,6 +14,7 @@ use axum::Extension;
 use axum::http::{Method, StatusCode};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
+use grapevine_control::wire::set::Companion;
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::SignedIn;
 use grapevine_storage::store::metadata::FileRecord;
@@ -52,6 +53,8 @@ pub(crate) struct Subject {
     version: Version,
     /// `staged` or `bypassed`, if the file has a policy.
     stages: Option<&'static str>,
+    /// The other members of its set.
+    pub(crate) with: Vec<Companion>,
 }
 
 impl Subject {
@@ -60,7 +63,7 @@ impl Subject {
     }
 
     pub(crate) fn with_stages(file: &FileRecord, stages: Option<&'static str>) -> Extension<Self> {
-        Extension(Self { name: file.name.clone(), version: file.version, stages })
+        Extension(Self { name: file.name.clone(), version: file.version, stages, with: Vec::new() })
     }
 }
 
@@ -78,7 +81,7 @@ impl AuditEntry {
     fn line(&self) -> String {
         let Self { identity, acted_for, subject, from, method, path, status } = self;
         let actor = identity.as_ref().map(|identity| &identity.user);
-        let line = json!({
+        let mut line = json!({
             "at": clock::rfc3339(clock::now_ms()),
             "actor": actor,
             "user": acted_for.as_ref().or(actor),
@@ -91,6 +94,9 @@ impl AuditEntry {
             "version": subject.as_ref().map(|subject| subject.version),
             "stages": subject.as_ref().and_then(|subject| subject.stages),
         });
+        if let Some((subject, fields)) = subject.as_ref().filter(|it| !it.with.is_empty()).zip(line.as_object_mut()) {
+            fields.insert("with".to_owned(), json!(subject.with));
+        }
         format!("{line}\n")
     }
 }

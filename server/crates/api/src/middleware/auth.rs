@@ -50,7 +50,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 56] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 61] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
@@ -81,6 +81,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 56] = [
     ("/lab/runs/{id}", Permission::Read, Permission::Admin),
     ("/machines", Permission::Read, Permission::Admin),
     ("/machines/{id}", Permission::Read, Permission::Admin),
+    ("/machines/{id}/drain", Permission::Read, Permission::Admin),
     ("/machines/{id}/hold", Permission::Read, Permission::Admin),
     ("/me", Permission::Health, Permission::Health),
     ("/metrics", Permission::Health, Permission::Health),
@@ -99,6 +100,10 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 56] = [
     ("/republish", Permission::Read, Permission::Admin),
     ("/requeue", Permission::Read, Permission::Admin),
     ("/rollouts", Permission::Read, Permission::Admin),
+    ("/services", Permission::Read, Permission::Admin),
+    ("/services/{name}", Permission::Read, Permission::Admin),
+    ("/services/{name}/restart", Permission::Read, Permission::WriteFiles),
+    ("/sets", Permission::Read, Permission::WriteFiles),
     ("/shares/{id}", Permission::Read, Permission::WriteFiles),
     ("/shares/{id}/{user}", Permission::Read, Permission::WriteFiles),
     ("/tokens", Permission::Admin, Permission::Admin),

@@ -72,8 +72,8 @@ impl CacheScope {
         match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
             // Only a new token's response contains the secret.
             "tokens" if !is_read => Self::Uncached,
-            "events" | "files" | "machines" | "me" | "names" | "recording" | "releases" | "rollouts" | "shares"
-            | "tokens" | "users" => Self::Private,
+            "events" | "files" | "machines" | "me" | "names" | "recording" | "releases" | "rollouts" | "services"
+            | "shares" | "tokens" | "users" => Self::Private,
             "peers" if path.contains("/files/") => Self::Private,
             "chunks" | "commits" | "health" | "metrics" | "ready" | "signin" | "signout" => Self::Uncached,
             "ui" | "docs" => Self::Asset,

@@ -41,11 +41,12 @@ impl Rule {
             ("GET", route) if route.starts_with("/files/{id}/") => Self::File("id"),
             ("GET", "/peers/{id}/files/{file_id}") => Self::File("file_id"),
             ("GET" | "POST", "/files")
+            | ("POST", "/services/{name}/restart" | "/sets")
             | (
                 "GET",
                 "/commits/{key}" | "/demo/{machine}" | "/names" | "/releases" | "/rollouts" | "/events" | "/ws"
                 | "/machines" | "/machines/{id}" | "/peers" | "/peers/{id}" | "/topology" | "/faults" | "/health"
-                | "/me" | "/metrics" | "/ready",
+                | "/me" | "/metrics" | "/ready" | "/services" | "/services/{name}",
             ) => Self::Handler,
             _ => return None,
         })
@@ -112,8 +113,9 @@ impl<S: Sync> FromRequestParts<S> for TokenScope {
 }
 
 fn forbidden(action: &str) -> ApiError {
-    let message =
-        format!("a token that is limited to some names cannot {action}; it can publish, wait, pull and roll back");
+    let message = format!(
+        "a token that is limited to some names cannot {action}; it can publish, wait, pull, restart and roll back"
+    );
     ApiError::Rejected(StatusCode::FORBIDDEN, message)
 }
 

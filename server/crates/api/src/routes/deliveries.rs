@@ -49,9 +49,9 @@ pub(crate) struct DeliveryQuery {
 
 /// Get a file's delivery status
 ///
-/// Returns the progress of every machine, failures first. With `wait`, responds when the delivery is complete or
-/// superseded, the time is up or the server shuts down; check `complete`. A failure does not end the wait, because
-/// machines retry. Admins and viewers can read the status of every file.
+/// Returns the progress of every machine, failures first. With `wait`, responds when the delivery is complete,
+/// superseded or removed, the time is up or the server shuts down; check `complete`. A failure does not end the wait,
+/// because machines retry. Admins and viewers can read the status of every file.
 #[utoipa::path(get, path = "/files/{id}/rollout", tag = "machines", operation_id = "rollout",
     security((), ("user" = [])),
     params(("id" = String, Path, description = "File ID"), DeliveryQuery),
@@ -79,8 +79,9 @@ pub(crate) async fn get(
             found => found?,
         };
         version = Some(file.version);
-        let (counts, now) = (fleet.counts(&file), Instant::now());
-        let is_over = now >= deadline || latest > file.version || shutdown.is_cancelled();
+        let DeliveryOut { counts, removed, .. } = fleet.delivery_summary(&file);
+        let now = Instant::now();
+        let is_over = now >= deadline || latest > file.version || removed || shutdown.is_cancelled();
         let awaits_only_legacy = accept_legacy && counts.done + counts.legacy == counts.expected;
         // Probes and the list of machines are expensive, so skip them until the counts allow completion.
         if is_over || counts.is_complete() || (awaits_only_legacy && now >= probe_at) {

@@ -1,29 +1,39 @@
 //! The route that compares two versions, and the preview of an upload.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::Response;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::releases::DiffOut;
+use grapevine_fleet::followers::Follower;
 use grapevine_storage::blobs::writer::StagedBlob;
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
 use shared::content::manifest::Manifest;
-use shared::ids::{UserId, Version};
+use shared::ids::{FileId, UserId, Version};
 use shared::wire::directory::DirectoryError;
+use shared::wire::labels::Labels;
 use utoipa::IntoParams;
 
 use crate::diff::{Side, compare};
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
+use crate::fleet_preview::{Archive, DryRun, Predictor, PreviewError, Proposal};
 use crate::memory::{self, Reservation};
 use crate::middleware::auth::Caller;
 use crate::{AppState, file_id};
 
 /// The lines of two text files, or later the largest response.
 const DIFF_BYTES: u64 = 12 << 20;
+/// Two parsed fleet configurations, which are dropped before the diff begins. Fits in what downloads leave of the budget.
+const FLEET_BYTES: u64 = 30 << 20;
+const MAX_FLEET_ARCHIVE_BYTES: u64 = 64 << 20;
+/// Number of different versions on the machines that a fleet configuration is compared with.
+const MAX_APPLIED_VERSIONS: usize = 8;
 
 /// Query parameters for comparing versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -61,42 +71,85 @@ pub(crate) async fn diff(
         Some(_) => Some(find(&state, &latest, &user, from).await?),
         None => state.store.history(latest.id.clone(), user, Some(new.version), 1).await?.1.pop(),
     };
-    let memory = reserve(old.as_ref(), new.size_bytes).await?;
+    let memory = reserve(DIFF_BYTES, old.as_ref(), new.size_bytes).await?;
     let side = open(&state, &new, &latest.name).await?;
     let diff = against(&state, old.as_ref(), side, &latest.name).await?;
     let diff = if state.store.readers(latest.id).await?.is_some() { without_lines(diff) } else { diff };
     memory.into_json(&DiffOut { to: Some(new.version.0), ..diff })
 }
 
-/// Compares an upload with the latest version of `name`.
+/// Compares an upload with the latest version of `name`, and checks it for the machines whose fleet configuration it is.
 pub(crate) async fn preview(
     state: &AppState,
     name: &QualifiedName,
     upload: StagedBlob,
-    sets_readers: bool,
+    new_readers: Option<Labels>,
+    DryRun { predictor, audience }: DryRun,
 ) -> Result<Response<Body>, ApiError> {
     let latest = match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => None,
         found => Some(found?),
     };
-    let memory = reserve(latest.as_ref(), upload.size_bytes).await?;
+    let readers = match (new_readers, &latest) {
+        (None, Some(latest)) => state.store.readers(latest.id.clone()).await?,
+        (readers, _) => readers,
+    };
+
+    let mut followers = state.swarm.fleet().followers(name, |name| audience.may_see(name));
+    followers.retain(|follower| readers.as_ref().is_none_or(|readers| follower.labels.has_all(readers)));
+    let predictor = if followers.is_empty() { None } else { predictor };
+    if predictor.is_some() && upload.size_bytes > MAX_FLEET_ARCHIVE_BYTES {
+        return Err(PreviewError::TooLarge("of more than 64 MiB").into());
+    }
+
+    let work_bytes = if predictor.is_some() { FLEET_BYTES } else { DIFF_BYTES };
+    let memory = reserve(work_bytes, latest.as_ref(), upload.size_bytes).await?;
     let file_name = name.name.last_segment().to_owned();
     let open = move || {
         let manifest = Manifest::from_bytes(upload.manifest.name, &upload.manifest.bytes);
-        Side::open(upload.open().map_err(DirectoryError::Io)?, manifest, &file_name)
+        let side = Side::open(upload.open().map_err(DirectoryError::Io)?, manifest, &file_name)?;
+        side.reopen_directory().map(|directory| (side, directory.map(Archive)))
     };
-    let diff = against(state, latest.as_ref(), spawn_blocking(open).await??, name.name.as_str()).await?;
-    let has_readers = match latest {
-        Some(latest) => state.store.readers(latest.id).await?.is_some(),
-        None => false,
-    };
-    memory.into_json(&if sets_readers || has_readers { without_lines(diff) } else { diff })
+    let (side, upload) = spawn_blocking(open).await??;
+
+    let mut fleet = None;
+    if let Some(Predictor(predict)) = predictor {
+        let applied = open_applied(state, latest.as_ref(), &followers).await?;
+        let proposal = Proposal { name: name.clone(), upload, followers, applied, audience };
+        fleet = Some(spawn_blocking(move || predict(proposal)).await??);
+    }
+
+    let diff = DiffOut { fleet, ..against(state, latest.as_ref(), side, name.name.as_str()).await? };
+    memory.into_json(&if readers.is_some() { without_lines(diff) } else { diff })
 }
 
-async fn reserve(old: Option<&FileRecord>, new_bytes: u64) -> Result<Reservation, ApiError> {
+/// Opens the newest versions that `followers` run. They may have refused the latest one, or be trying a candidate.
+async fn open_applied(
+    state: &AppState,
+    latest: Option<&FileRecord>,
+    followers: &[Follower],
+) -> Result<BTreeMap<(FileId, Version), Archive>, ApiError> {
+    let mut applied = BTreeMap::new();
+    let Some(latest) = latest else { return Ok(applied) };
+    let contents = followers.iter().flat_map(|follower| &follower.runs).filter(|it| it.file == latest.id);
+    let versions: BTreeSet<_> = contents.map(|content| content.version).collect();
+
+    for version in versions.into_iter().rev().take(MAX_APPLIED_VERSIONS) {
+        let file = match find(state, latest, &latest.owner, Some(version.0)).await {
+            Err(ApiError::NotFound) => continue,
+            found => found?,
+        };
+        if file.content.is_some() && file.size_bytes <= MAX_FLEET_ARCHIVE_BYTES {
+            applied.insert((latest.id.clone(), version), Archive(open(state, &file, &latest.name).await?));
+        }
+    }
+    Ok(applied)
+}
+
+async fn reserve(work_bytes: u64, old: Option<&FileRecord>, new_bytes: u64) -> Result<Reservation, ApiError> {
     let old_bytes = old.map_or(0, |old| old.size_bytes);
     // Matching the two manifests takes a hash table.
-    memory::reserve(DIFF_BYTES + 2 * memory::manifest_bytes(old_bytes) + memory::manifest_bytes(new_bytes)).await
+    memory::reserve(work_bytes + 2 * memory::manifest_bytes(old_bytes) + memory::manifest_bytes(new_bytes)).await
 }
 
 /// Keeps confidential content out of terminals and CI logs.

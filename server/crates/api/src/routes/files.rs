@@ -212,19 +212,31 @@ async fn may_be_retry(state: &AppState, request: &Request, headers: &HeaderMap, 
 /// Responds to a commit. `body` chooses how the route describes a version; a candidate is described alike everywhere.
 pub(crate) fn respond<T: Serialize>(
     state: &AppState,
-    (Outcome { file, effect, is_replayed }, subject): (Outcome, Extension<Subject>),
+    committed: (Outcome, Extension<Subject>),
     body: fn(PublishOut) -> T,
 ) -> Response<Body> {
+    respond_with(state, committed, &[], body)
+}
+
+/// Like [`respond`], with the `others` of a set.
+pub(crate) fn respond_with<T: Serialize>(
+    state: &AppState,
+    (outcome, subject): (Outcome, Extension<Subject>),
+    others: &[Outcome],
+    body: fn(PublishOut) -> T,
+) -> Response<Body> {
+    let with = others.iter().map(|other| describe_outcome(state, other)).collect();
+    let published = PublishOut { with, ..describe_outcome(state, &outcome) };
+    let Outcome { file, effect, is_replayed } = outcome;
+
     let mut headers = HeaderMap::new();
     if is_replayed {
         insert_header(&mut headers, HeaderName::from_static(idempotency::REPLAYED_HEADER), "true".to_owned());
     }
-    let status = match &effect {
-        Effect::Staged(rollout) => {
+    let status = match effect {
+        Effect::Staged(_) => {
             insert_header(&mut headers, header::LOCATION, format!("/files/{}/stages", file.id));
-            let stages = Some(rollout_view::describe(state, rollout));
-            let candidate = PublishOut { file: describe(&file), changed: true, stages };
-            return (StatusCode::ACCEPTED, headers, subject, Json(candidate)).into_response();
+            return (StatusCode::ACCEPTED, headers, subject, Json(published)).into_response();
         }
         Effect::Created => {
             insert_header(&mut headers, header::LOCATION, format!("/files/{}", file.id));
@@ -233,9 +245,13 @@ pub(crate) fn respond<T: Serialize>(
         Effect::Updated | Effect::Unchanged => StatusCode::OK,
     };
     insert_header(&mut headers, header::ETAG, etag::of(file.version));
-    let file = describe_latest(state.swarm.fleet(), &file);
-    let published = PublishOut { file, changed: effect != Effect::Unchanged, stages: None };
     (status, headers, subject, Json(body(published))).into_response()
+}
+
+fn describe_outcome(state: &AppState, Outcome { file, effect, .. }: &Outcome) -> PublishOut {
+    let stages = if let Effect::Staged(rollout) = effect { Some(rollout_view::describe(state, rollout)) } else { None };
+    let file = if stages.is_some() { describe(file) } else { describe_latest(state.swarm.fleet(), file) };
+    PublishOut { file, changed: *effect != Effect::Unchanged, stages, with: Vec::new() }
 }
 
 /// Delete a file

@@ -24,10 +24,10 @@ use crate::extract::path::{Path, Query};
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::cache::Describes;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::routes::files::{describe_latest, respond};
 use crate::routes::policies::{SeenQuery, UndoQuery};
-use crate::routes::versions;
+use crate::routes::{sets, versions};
 use crate::{AppState, file_id, probe, publishing};
 
 /// Query parameters for listing versions.
@@ -39,6 +39,14 @@ pub struct HistoryQuery {
     limit: Option<u32>,
     /// Return only versions older than this one.
     before: Option<u64>,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SetQuery {
+    /// Leave the other names of a set as they are.
+    #[serde(default)]
+    alone: bool,
 }
 
 /// Get a file's metadata
@@ -107,6 +115,7 @@ pub(crate) async fn history(
     StatusScope(scope): StatusScope,
     _required: Caller,
     Path(id): Path<String>,
+    rights: Rights,
     Query(HistoryQuery { limit, before }): Query<HistoryQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(limit)?;
@@ -116,7 +125,10 @@ pub(crate) async fn history(
     let link = pagination::paginate(&mut records, limit, |last| {
         format!("/files/{}/history?limit={limit}&before={}", last.id, last.version)
     });
-    let versions = versions::page(&state, &latest, &records).await?;
+    let mut versions = versions::page(&state, &latest, &records).await?;
+    for VersionOut { note, aborted, .. } in &mut versions {
+        aborted.iter_mut().map(|it| &mut it.note).chain([note]).for_each(|note| rights.redact(note));
+    }
     Ok((link, Json(versions)).into_response())
 }
 
@@ -124,17 +136,19 @@ pub(crate) async fn history(
 ///
 /// Publishes the content of a retained version as a new version. Creates none if the latest version has that content,
 /// so the request is safe to repeat. It ends an open staged rollout. Under a policy, the machines take turns.
+///
+/// If that undoes a set, its other names return to their versions before it, in the same transaction.
 #[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"),
         ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version"),
-        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), UndoQuery, SeenQuery),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), UndoQuery, SeenQuery, SetQuery),
     request_body = RollbackIn,
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
             headers(("etag" = String, description = "The latest version in quotes"))),
         (status = 403, description = "Only the owner may roll back"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
-        (status = 409, description = "The version's content was pruned, or the idempotency key is in use"),
+        (status = 409, description = "The version's content was pruned, another name of its set has changed since, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 422, description = "The version is missing or invalid, or a field is unknown"),
@@ -147,22 +161,27 @@ pub(crate) async fn rollback(
     State(state): State<AppState>,
     Caller(user): Caller,
     publisher: Publisher,
-    scope: TokenScope,
+    rights: Rights,
     Path(id): Path<String>,
     Query(UndoQuery { now }): Query<UndoQuery>,
     Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
+    Query(SetQuery { alone }): Query<SetQuery>,
     headers: HeaderMap,
     body: Result<JsonBody<RollbackIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
-    scope.forbid("bypass the turns", now)?;
+    rights.token.forbid("bypass the turns", now)?;
     let staging = if now { Staging::Bypass } else { Staging::Paced };
     let version = Version::try_from(body?.0.version)?;
     let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..publisher.note(None)? };
     let precondition = preconditions::optional(&headers);
-    let request = Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id)) };
+    let request =
+        Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
     publishing::run(state, request, headers, async move |state, request, _headers| {
         publishing::wait_for_machines(&state).await;
+        if !alone && let Some(response) = sets::roll_back(&state, &rights, &request, id, version).await? {
+            return Ok(response);
+        }
         let committed = publishing::commit(&state, request, Content::Version(version)).await?;
         Ok(respond(&state, committed, identity))
     })

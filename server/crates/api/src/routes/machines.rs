@@ -1,8 +1,10 @@
-//! Routes to list, hold and forget the machines in the roster.
+//! Routes to list, hold, drain and forget the machines in the roster.
+
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
@@ -11,10 +13,10 @@ use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::releases;
 use grapevine_control::wire::turn::{Hold, HoldIn, HoldMark};
 use grapevine_fleet::holds::HoldError;
-use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
+use tokio::time::timeout;
 use utoipa::IntoParams;
 
 use crate::AppState;
@@ -23,7 +25,7 @@ use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::sees_all_files;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::routes::peers::peer_id;
 
 /// Query parameters for listing machines.
@@ -50,6 +52,7 @@ pub(crate) struct MachinesQuery {
 
 /// Shorter searches, such as `db`, would match unrelated hexadecimal IDs.
 const MIN_ID_PREFIX: usize = 8;
+const ORDERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// List machines
 ///
@@ -61,15 +64,14 @@ const MIN_ID_PREFIX: usize = 8;
     ))]
 pub(crate) async fn list(
     State(state): State<AppState>,
-    identity: Option<Extension<SignedIn>>,
-    token: TokenScope,
+    rights: Rights,
     Query(query): Query<MachinesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(query.limit)?;
     let search = query.q.as_deref().map(fold);
     let mut machines = state.swarm.fleet().roster();
     if let Some(name) = query.deploys.as_deref().map(str::parse::<QualifiedName>).transpose()? {
-        let is_visible = may_see(&name, identity.as_deref(), &token);
+        let is_visible = rights.may_see(&name);
         let deployers = state.swarm.fleet().deployers(&name);
         machines.retain(|machine| is_visible && deployers.contains(&machine.id));
     }
@@ -93,7 +95,7 @@ pub(crate) async fn list(
         ];
         format!("/machines?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())
     });
-    let machines: Vec<_> = machines.into_iter().map(|machine| redact(machine, identity.as_deref(), &token)).collect();
+    let machines: Vec<_> = machines.into_iter().map(|machine| redact(machine, &rights)).collect();
     Ok((link, Json(machines)).into_response())
 }
 
@@ -106,13 +108,16 @@ pub(crate) async fn list(
     ))]
 pub(crate) async fn detail(
     State(state): State<AppState>,
-    identity: Option<Extension<SignedIn>>,
-    token: TokenScope,
+    rights: Rights,
     Path(id): Path<String>,
 ) -> Result<Json<MachineOut>, ApiError> {
     let id = peer_id(&id)?;
-    let machine = state.swarm.fleet().roster().into_iter().find(|machine| machine.id == id);
-    Ok(Json(redact(machine.ok_or(ApiError::NotFound)?, identity.as_deref(), &token)))
+    if state.store.shared_db().is_some() {
+        // Without its database, a host still describes the machine.
+        drop(timeout(ORDERS_TIMEOUT, state.swarm.fleet().read_orders(&state.store)).await);
+    }
+    let machine = state.swarm.fleet().machine(id);
+    Ok(Json(redact(machine.ok_or(ApiError::NotFound)?, &rights)))
 }
 
 /// Forget a machine
@@ -150,17 +155,17 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
     ))]
 pub(crate) async fn hold(
     State(state): State<AppState>,
-    identity: Option<Extension<SignedIn>>,
+    rights: Rights,
     Path(id): Path<String>,
     body: Result<JsonBody<HoldIn>, ApiError>,
 ) -> Result<Json<MachineOut>, ApiError> {
     let machine = peer_id(&id)?;
     let message = releases::message(&body?.0.message.unwrap_or_default())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let user = identity.as_deref().map(|caller| caller.user.to_string());
+    let user = rights.identity.as_ref().map(|caller| caller.user.to_string());
     let hold = Hold { mark: HoldMark { at_ms: 0, is_held: true }, user, message };
     set_hold(&state, machine, hold).await?;
-    detail(State(state), identity, TokenScope::default(), Path(id)).await
+    detail(State(state), rights, Path(id)).await
 }
 
 /// End a machine's hold
@@ -175,11 +180,65 @@ pub(crate) async fn hold(
     ))]
 pub(crate) async fn unhold(
     State(state): State<AppState>,
-    identity: Option<Extension<SignedIn>>,
+    rights: Rights,
     Path(id): Path<String>,
 ) -> Result<Json<MachineOut>, ApiError> {
     set_hold(&state, peer_id(&id)?, Hold::default()).await?;
-    detail(State(state), identity, TokenScope::default(), Path(id)).await
+    detail(State(state), rights, Path(id)).await
+}
+
+/// Drain a machine
+///
+/// For a reboot or repair. The machine waits for the turns of all its services, drains them, and keeps the turns until it
+/// is undrained, also across a reboot. It is safe to stop once `drain.state` is `drained`.
+#[utoipa::path(put, path = "/machines/{id}/drain", tag = "machines",
+    params(("id" = String, Path, description = "Peer ID")),
+    responses(
+        (status = 200, description = "The machine", body = MachineOut),
+        (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
+        (status = 404, description = "Machine not found"),
+        (status = 409, description = "The machine has no deployment, is held, or is too old to obey"),
+    ))]
+pub(crate) async fn drain(
+    State(state): State<AppState>,
+    rights: Rights,
+    Path(id): Path<String>,
+) -> Result<Json<MachineOut>, ApiError> {
+    set_drain(state, rights, id, true).await
+}
+
+/// Undrain a machine
+///
+/// Its services return once they are healthy, and `drain` then disappears. Also withdraws a drain that is waiting.
+#[utoipa::path(delete, path = "/machines/{id}/drain", tag = "machines",
+    params(("id" = String, Path, description = "Peer ID")),
+    responses(
+        (status = 200, description = "The machine", body = MachineOut),
+        (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
+        (status = 404, description = "Machine not found"),
+    ))]
+pub(crate) async fn undrain(
+    State(state): State<AppState>,
+    rights: Rights,
+    Path(id): Path<String>,
+) -> Result<Json<MachineOut>, ApiError> {
+    set_drain(state, rights, id, false).await
+}
+
+async fn set_drain(
+    state: AppState,
+    rights: Rights,
+    id: String,
+    is_drained: bool,
+) -> Result<Json<MachineOut>, ApiError> {
+    let machine = peer_id(&id)?;
+    let user = rights.identity.as_ref().map(|caller| caller.user.to_string());
+    let own = state.clone();
+    state
+        .tasks
+        .spawn(async move { own.swarm.fleet().set_drain(&own.store, machine, is_drained, user).await })
+        .await??;
+    detail(State(state), rights, Path(id)).await
 }
 
 async fn set_hold(state: &AppState, machine: PeerId, hold: Hold) -> Result<(), ApiError> {
@@ -199,19 +258,15 @@ fn matches(machine: &MachineOut, search: &str) -> bool {
         || (search.len() >= MIN_ID_PREFIX && machine.id.to_string().starts_with(search))
 }
 
-fn may_see(name: &QualifiedName, identity: Option<&SignedIn>, token: &TokenScope) -> bool {
-    identity.is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)))
-        && token.includes(&name.owner, name.name.as_str())
-}
-
 /// Removes other users' deployments and the condition details, which can name any file, unless the caller may see them.
-fn redact(mut machine: MachineOut, identity: Option<&SignedIn>, token: &TokenScope) -> MachineOut {
-    let is_visible = |name: &String| name.parse().is_ok_and(|name| may_see(&name, identity, token));
+fn redact(mut machine: MachineOut, rights: &Rights) -> MachineOut {
+    let is_visible = |name: &String| name.parse().is_ok_and(|name| rights.may_see(&name));
     machine.deployments.retain(|deployment| is_visible(&deployment.name));
     machine.runs.retain(|release| is_visible(&release.name));
     machine.services.iter_mut().for_each(|service| service.deployments.retain(is_visible));
     machine.services.retain(|service| !service.deployments.is_empty());
-    if !sees_all_files(identity) {
+    if !sees_all_files(rights.identity.as_ref()) {
+        machine.drain.iter_mut().flat_map(|drain| &mut drain.error).for_each(String::clear);
         machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
     }
     machine

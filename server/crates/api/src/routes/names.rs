@@ -14,6 +14,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_control::wire::releases::DiffOut;
+use grapevine_control::wire::set::MemberIn;
 use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
 use grapevine_storage::store::NewContent;
@@ -33,13 +34,14 @@ use utoipa::{IntoParams, ToSchema};
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
 use crate::extract::{delta, raw};
+use crate::fleet_preview::DryRun;
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
-use crate::routes::diffs;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, respond, run_to_completion};
+use crate::routes::{diffs, sets};
 use crate::schemas::Binary;
 use crate::{AppState, memory, publishing};
 
@@ -51,6 +53,7 @@ const MAX_DIGEST_DELAY: Duration = Duration::from_mins(30);
 #[derive(Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent parameters")]
 pub(crate) struct PublishQuery {
     /// Accept an empty file or directory.
     #[serde(default)]
@@ -60,9 +63,13 @@ pub(crate) struct PublishQuery {
     now: bool,
     /// Why the content is published, for the history. At most 1,000 bytes.
     message: Option<String>,
-    /// Publish nothing, and respond like `GET /files/{id}/diff` with the differences from the latest version.
+    /// Publish nothing, and respond like `GET /files/{id}/diff` with the differences from the latest version. A fleet
+    /// configuration is also validated, and `fleet` lists its effects.
     #[serde(default)]
     dry_run: bool,
+    /// Publish nothing yet, and keep the content for `POST /sets` for a day. Replaces the name's previous such upload.
+    #[serde(default)]
+    for_set: bool,
     /// The `content_hash` of an open staged rollout that may be replaced in spite of `If-Match`.
     supersedes: Option<String>,
     /// Deliver the name only to machines that have all these labels, such as `role=db,env=prod`. Later versions
@@ -88,13 +95,14 @@ pub(crate) struct CheckQuery {
     content_hash: Option<String>,
 }
 
-/// A version, or the differences that a dry run has found.
+/// A version, the differences that a dry run has found, or an upload that awaits its set.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "only describes the OpenAPI schema")]
 enum PublishOrDiff {
     Published(Box<PublishOut>),
     DryRun(DiffOut),
+    ForSet(MemberIn),
 }
 
 /// Publish a file or directory under a name
@@ -113,7 +121,7 @@ enum PublishOrDiff {
             8-byte size), 2 (an 8-byte length and that much content), 3 (the 32-byte hash of a chunk that \
             `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). PROTOCOL.md has the optional types 4 to 6."),
     responses(
-        (status = 200, description = "Version added, content unchanged, or the result of `dry_run`", body = inline(PublishOrDiff),
+        (status = 200, description = "Version added, content unchanged, or the result of `dry_run` or `for_set`", body = inline(PublishOrDiff),
             headers(("etag" = String, description = "The latest version in quotes"))),
         (status = 201, description = "Name created", body = PublishOut,
             headers(("location" = String, description = "The file's path"),
@@ -127,14 +135,15 @@ enum PublishOrDiff {
         (status = 412, description = "Precondition failed, or `If-Match` met the open rollout of other content"),
         (status = 413, description = "The content is larger than allowed"),
         (status = 415, description = "The body is compressed or multipart"),
-        (status = 422, description = "The name is invalid, the content is empty, or the directory archive is unsafe"),
+        (status = 422, description = "The name is invalid, the content is empty, the directory archive is unsafe, or \
+            `dry_run` finds that machines would refuse this fleet configuration"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
 pub(crate) async fn publish(
     State(state): State<AppState>,
     Caller(user): Caller,
-    (publisher, scope): (Publisher, TokenScope),
+    (publisher, scope, preview): (Publisher, TokenScope, DryRun),
     Path(name): Path<String>,
     Query(query): Query<PublishQuery>,
     headers: HeaderMap,
@@ -144,7 +153,7 @@ pub(crate) async fn publish(
     let request = parse_request(&state, &name, (publisher, scope), &query, &headers).await?;
     // After a disconnect, the task keeps a partial delta, or publishes content that is complete.
     publishing::run(state, request, headers, |state, request, headers| {
-        receive_and_publish(state, name, request, query, headers, body)
+        receive_and_publish(state, name, request, query, preview, headers, body)
     })
     .await
 }
@@ -188,6 +197,11 @@ async fn parse_request(
     headers: &HeaderMap,
 ) -> Result<Request, ApiError> {
     scope.forbid("bypass the stages", query.now)?;
+    if query.for_set && query.readers.is_some() {
+        return Err(ApiError::Invalid(
+            "each name of a set keeps its readers; change them in a push of that name alone".to_owned(),
+        ));
+    }
     let labels = query.readers.as_deref().map(str::parse::<Labels>).transpose();
     let labels = labels.map_err(|error| ApiError::Invalid(format!("invalid `readers`: {error}")))?;
     let readers = labels.map_or(Readers::Inherit, if scope.is_limited() { Readers::Exactly } else { Readers::Set });
@@ -211,13 +225,15 @@ async fn receive_and_publish(
     state: AppState,
     name: QualifiedName,
     request: Request,
-    PublishQuery { allow_empty, dry_run, .. }: PublishQuery,
+    PublishQuery { allow_empty, dry_run, for_set, .. }: PublishQuery,
+    preview: DryRun,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
+    let member = if for_set { Some(sets::existing(&state, &name).await?) } else { None };
     let declared = raw::media_type(&headers)?;
     let (received, announcement) = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {
-        delta::receive(&state, &name, (!dry_run).then_some(&request.readers), &headers, body).await?
+        delta::receive(&state, &name, (!dry_run && !for_set).then_some(&request.readers), &headers, body).await?
     } else {
         (raw::receive(&state, &headers, body).await?, None)
     };
@@ -228,8 +244,11 @@ async fn receive_and_publish(
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
     if dry_run {
-        let sets_readers = !matches!(request.readers, Readers::Inherit);
-        return diffs::preview(&state, &name, received, sets_readers).await;
+        let readers = match request.readers {
+            Readers::Inherit => None,
+            Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) => Some(labels),
+        };
+        return diffs::preview(&state, &name, received, readers, preview).await;
     }
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
@@ -241,6 +260,11 @@ async fn receive_and_publish(
     };
     let is_large = received.size_bytes > MAX_LAZY_DIGEST_BYTES && received.path().is_file();
     let new = NewContent { name: name.name.to_string(), content_type, received };
+    if let Some(latest) = member {
+        let content_hash = new.received.hash.to_string();
+        state.store.park(latest, new).await?;
+        return Ok(Json(MemberIn { name: name.to_string(), content_hash, if_version: None }).into_response());
+    }
     let committed = publishing::commit(&state, request, new.into()).await?;
     if is_large {
         state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(digest_later(state.clone(), name)));

@@ -24,10 +24,11 @@ use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher, StatusScope};
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::routes::deliveries::parse_wait;
 use crate::routes::files::{owned_file, run_to_completion};
 use crate::routes::names::qualify;
+use crate::routes::sets;
 use crate::{AppState, file_id, publishing, rollout_view};
 
 /// How long a wait collects the progress of an unsettled rollout, and how often it looks for another host's changes.
@@ -258,15 +259,18 @@ pub(crate) async fn control(
     Caller(user): Caller,
     Publisher(actor): Publisher,
     Path((id, action)): Path<(String, Action)>,
-    scope: TokenScope,
+    rights: Rights,
     Query(UndoQuery { now }): Query<UndoQuery>,
     Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    scope.forbid("bypass the turns", now)?;
+    rights.token.forbid("bypass the turns", now)?;
     if now && !matches!(action, Action::Abort) {
         return Err(ApiError::Invalid("`now` applies only to an abort".to_owned()));
     }
     let file = owned_file(&state, &id, &user).await?;
+    if now || matches!(action, Action::Resume) {
+        sets::require_rights(&state, &rights, file.id.clone()).await?;
+    }
     let not_open = || {
         let reason = format!("{} has no open staged rollout; its history shows how the last one ended", file.name);
         ApiError::Rejected(StatusCode::CONFLICT, reason)

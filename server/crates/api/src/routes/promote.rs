@@ -24,9 +24,11 @@ use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
+use crate::middleware::rights::Rights;
 use crate::middleware::scope::TokenScope;
 use crate::routes::files::{owned_file, respond};
 use crate::routes::policies::SeenQuery;
+use crate::routes::sets;
 use crate::routes::versions::check_default_source;
 use crate::{AppState, file_id, memory, publishing};
 
@@ -137,7 +139,7 @@ async fn publish(
 pub(crate) async fn retry(
     State(state): State<AppState>,
     Caller(user): Caller,
-    publisher: Publisher,
+    (publisher, rights): (Publisher, Rights),
     Path(id): Path<String>,
     Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
 ) -> Result<Response<Body>, ApiError> {
@@ -145,15 +147,18 @@ pub(crate) async fn retry(
     let Release { latest, policy, rollout, note, .. } = state.store.release(FileScope::All, file.id.clone()).await?;
     let candidate = state.store.candidate(file.id.clone()).await?;
     let refuse = |problem| ApiError::Rejected(StatusCode::CONFLICT, format!("cannot retry {}: {problem}", file.name));
-    let candidate = match rollout.zip(candidate) {
+    let (rollout, candidate) = match rollout.zip(candidate) {
         Some((rollout, candidate)) if !rollout.is_open() && rollout.candidate.update.content == candidate.content => {
-            candidate
+            (rollout, candidate)
         }
         Some(_) | None => {
             return Err(refuse("it has no aborted rollout; its history shows how the last one ended"));
         }
     };
-    if policy.is_none() && state.swarm.fleet().declared(name_key(&latest.owner, &latest.name)).policy.is_none() {
+    if policy.is_none()
+        && rollout.set.is_empty()
+        && state.swarm.fleet().declared(name_key(&latest.owner, &latest.name)).policy.is_none()
+    {
         return Err(refuse("it has no policy, so the candidate would reach all machines at once; set one first"));
     }
     let request = Request {
@@ -163,7 +168,13 @@ pub(crate) async fn retry(
         note: Note { publisher: Some(publisher.0.to_string()), ..note },
         ..Request::new(user, Target::File(latest.id))
     };
-    let work = async move |state, request, _headers| commit_copy(&state, request, candidate, latest.name).await;
+    let work = async move |state, request, _headers| {
+        if rollout.set.is_empty() {
+            commit_copy(&state, request, candidate, latest.name).await
+        } else {
+            sets::retry(&state, &rights, request, &rollout).await
+        }
+    };
     publishing::run(state, request, HeaderMap::new(), work).await
 }
 

@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::{AppState, file_cursor, file_id, rollout_view};
 
 /// Number of files that a listing reads at once.
@@ -48,7 +48,7 @@ pub(crate) struct ReleasesQuery {
 pub(crate) async fn list(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
-    token: TokenScope,
+    rights: Rights,
     Query(ReleasesQuery { limit, after, machine }): Query<ReleasesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(limit)?;
@@ -60,8 +60,8 @@ pub(crate) async fn list(
     state.swarm.fleet().record_deployments().await;
     while releases.len() <= page_size {
         let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
-        for release in batch.into_iter().filter(|release| token.has(&release.latest)) {
-            let release = describe(&state, release, only.map_or(Listed::Worst, Listed::Only));
+        for release in batch.into_iter().filter(|release| rights.token.has(&release.latest)) {
+            let release = describe(&state, &rights, release, only.map_or(Listed::Worst, Listed::Only));
             if only.map_or(release.is_deployed(), |_| !release.machines.is_empty()) {
                 releases.push(release);
             }
@@ -88,16 +88,19 @@ pub(crate) async fn list(
 pub(crate) async fn get(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
+    rights: Rights,
     Path(id): Path<String>,
 ) -> Result<Json<ReleaseOut>, ApiError> {
-    Ok(Json(describe(&state, state.store.release(scope, file_id(&id)?).await?, Listed::All)))
+    Ok(Json(describe(&state, &rights, state.store.release(scope, file_id(&id)?).await?, Listed::All)))
 }
 
-fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing { counts, drifted, unstarted, halted, held, old, declared, machines } =
+fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed) -> ReleaseOut {
+    let Listing { mut verdict, counts, drifted, unstarted, halted, held, old, declared, machines } =
         state.swarm.fleet().release(&release, listed);
     let changed_at = release.changed_at();
-    let Release { latest, policy, readers, rollout, note } = release;
+    let Release { latest, policy, readers, rollout, mut note, .. } = release;
+    rights.redact(&mut note);
+    verdict.missing.retain(|name| name.parse().is_ok_and(|name| rights.may_see(&name)));
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     let effective = policy.as_ref().or(declared.policy.as_ref());
     ReleaseOut {
@@ -105,6 +108,7 @@ fn describe(state: &AppState, release: Release, listed: Listed) -> ReleaseOut {
         owner_id: latest.owner.to_string(),
         filename: latest.name,
         version: latest.version.0,
+        verdict,
         changed_at,
         note,
         unpaced: if effective.is_some() { old } else { Vec::new() },

@@ -7,6 +7,7 @@ use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::{DiffOut, PromoteIn};
+use grapevine_control::wire::set::SetIn;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, RANGE};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -38,6 +39,15 @@ pub(crate) struct KnownChunks {
     pub(crate) is_extended: bool,
     /// Whether machines would download the content during its upload, given its manifest.
     pub(crate) is_prefetched: bool,
+}
+
+/// Why content is uploaded.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Purpose<'a> {
+    /// With this idempotency key.
+    Publish(&'a str),
+    DryRun,
+    Set,
 }
 
 /// The outcome that the server reports for a push ID.
@@ -124,13 +134,20 @@ impl Client {
         &self,
         latest: &FileOut,
         version: u64,
-        is_now: bool,
+        (is_now, is_alone): (bool, bool),
         id: &str,
     ) -> Result<PublishOut, ClientError> {
-        let query = if is_now { "?now=true" } else { "" };
+        let query = parameter("now", is_now.then_some(true)) + &parameter("alone", is_alone.then_some(true));
+        let query = query.replacen('&', "?", 1);
         let request = self.request(Method::POST, &format!("/files/{}/rollback{query}", percent_encode(&latest.id)));
         let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
         self.exchange(request, STALL_TIMEOUT).await?.json()
+    }
+
+    pub(crate) async fn publish_set(&self, set: &SetIn, id: &str) -> Result<PublishOut, ClientError> {
+        self.exchange(self.request(Method::POST, "/sets").header(IDEMPOTENCY_KEY, id).json(set), STALL_TIMEOUT)
+            .await?
+            .json()
     }
 
     pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<PublishOut, ClientError> {
@@ -161,20 +178,21 @@ impl Client {
         self.exchange(request, STALL_TIMEOUT).await.map(drop)
     }
 
-    /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta. Without an `id`,
-    /// it is a dry run. The caller sets the timeout.
+    /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta.
+    /// The caller sets the timeout.
     pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         name: &Name,
         push: &PushRequest,
-        id: Option<&str>,
+        purpose: Purpose<'_>,
         body: Body,
         size_bytes: Option<u64>,
     ) -> Result<T, ClientError> {
         let path = format!("/names/{}?allow_empty=true", encode(name));
-        let request = match id {
-            Some(id) => self.push_request(Method::PUT, &path, push).header(IDEMPOTENCY_KEY, id),
-            None => self.push_request(Method::PUT, &format!("{path}&dry_run=true"), push),
+        let request = match purpose {
+            Purpose::Publish(id) => self.push_request(Method::PUT, &path, push).header(IDEMPOTENCY_KEY, id),
+            Purpose::Set => self.push_request(Method::PUT, &format!("{path}&for_set=true"), push),
+            Purpose::DryRun => self.push_request(Method::PUT, &format!("{path}&dry_run=true"), push),
         };
         let request = match size_bytes {
             Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),

@@ -85,7 +85,7 @@ impl<'a> Commit<'a> {
         }
         // Even if this host remembers IDs, one of release 0.3.0 behind the same address may have taken the attempt.
         let file = self.find_by_content(hash).await?;
-        Ok(file.map(|file| PublishOut { file, changed: true, stages: None }))
+        Ok(file.map(|file| PublishOut { file, changed: true, stages: None, with: Vec::new() }))
     }
 
     /// Waits for as long as the server is working on an attempt, which takes nothing from the budget of `retry`.

@@ -27,7 +27,7 @@ const MAX_SUBJECT_CHARS: usize = 100;
 /// `restored` is the version whose content a rollback published.
 #[doc(hidden)] // internal
 pub fn publication(
-    PublishOut { file, changed, .. }: &PublishOut,
+    PublishOut { file, changed, with, .. }: &PublishOut,
     restored: Option<u64>,
     out: &mut impl Write,
 ) -> io::Result<()> {
@@ -35,7 +35,18 @@ pub fn publication(
         _ if !changed => writeln!(out, "{}: unchanged", label(file)),
         Some(version) => writeln!(out, "{}: published the content of v{version}", label(file)),
         None => writeln!(out, "{}: published a {} of {}", label(file), kind(file), bytes(file.size_bytes)),
-    }
+    }?;
+    with.iter().try_for_each(|other| match restored {
+        Some(version) if other.changed => {
+            writeln!(
+                out,
+                "{}: published the content that ran with {} v{version}",
+                label(&other.file),
+                printable(&file.filename)
+            )
+        }
+        Some(_) | None => publication(other, None, out),
+    })
 }
 
 /// Prints the counts, the expected machines that are not done, and those that are skipped although they run a version or
@@ -89,7 +100,7 @@ pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()>
         rows.extend(aborted.iter().map(|rollout| {
             let outcome =
                 rollout.reason.as_ref().map_or_else(|| "superseded".to_owned(), |reason| format!("aborted: {reason}"));
-            let [publisher, message] = describe(&rollout.note);
+            let [publisher, message] = describe(&rollout.note, rollout.note.subject_of_aborted());
             let content = rollout.content_hash.chars().take(HASH_DIGITS).collect();
             let time = whole_seconds(&rollout.started_at);
             ["-".to_owned(), time, bytes(rollout.size_bytes), content, String::new(), outcome, publisher, message]
@@ -99,7 +110,7 @@ pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()>
         let counts = [(live, "went live"), (failed, "failed"), (offline, "offline")];
         let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
         let running = if is_deployed { running.to_string() } else { String::new() };
-        let [publisher, message] = describe(note);
+        let [publisher, message] = describe(note, note.subject());
         rows.push([version, time, size, content, running, counts.collect::<Vec<_>>().join(", "), publisher, message]);
     }
     let mut headings = ["VERSION", "PUBLISHED", "SIZE", "CONTENT", "RUNNING", "OUTCOME", "PUBLISHER", "MESSAGE"];
@@ -111,8 +122,7 @@ pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()>
     table(headings, rows.into_iter(), out)
 }
 
-fn describe(note: &Note) -> [String; 2] {
-    let mut subject = note.subject();
+fn describe(note: &Note, mut subject: String) -> [String; 2] {
     if let Some((end, _)) = subject.char_indices().nth(MAX_SUBJECT_CHARS) {
         subject.replace_range(end.., "…");
     }

@@ -13,6 +13,7 @@ use grapevine_base::names::Name;
 use grapevine_control::publish_rules::{KeySearch, former_readers_warning, has_stray_spaces, kind_change};
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::DiffOut;
+use grapevine_control::wire::set::{MemberIn, SetIn};
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use reqwest::StatusCode;
@@ -24,7 +25,7 @@ use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::client::names::{KnownChunks, STALL_TIMEOUT};
+use crate::client::names::{KnownChunks, Purpose, STALL_TIMEOUT, new_commit_id};
 use crate::error::ClientError;
 use crate::progress::Progress;
 use crate::publish::body::{self, Upload};
@@ -93,7 +94,7 @@ impl Session {
             };
             commit.recover(error, retry, hash).await
         };
-        match self.send(&prepared, Some(&commit.id), recover).await {
+        match self.send(&prepared, Purpose::Publish(&commit.id), recover).await {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
                 self.warn_about_readers(&prepared, Some(&published.file)).await;
@@ -113,6 +114,42 @@ impl Session {
         }
     }
 
+    /// Uploads `first` and the `others`, each in the session of its owner, and then publishes all of them or none.
+    #[doc(hidden)] // internal
+    pub async fn publish_set(
+        &self,
+        first: PushRequest,
+        others: Vec<(Self, PushRequest)>,
+    ) -> Result<PublishOut, PublishError> {
+        let mut set = SetIn { members: Vec::new(), message: first.message.clone(), now: first.is_immediate };
+        let mut scanned: Vec<(Self, Prepared)> = Vec::new();
+        for (session, request) in [(self.clone(), first)].into_iter().chain(others) {
+            let prepared = session.prepare(request).await?;
+            check_member(&prepared, scanned.iter().map(|(_, earlier)| earlier))?;
+            scanned.push((session, prepared));
+        }
+
+        for (session, prepared) in &scanned {
+            let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
+            let (member, hash): (MemberIn, _) = session.send(prepared, Purpose::Set, recover).await?;
+            if hash.is_some_and(|it| it.to_string() != member.content_hash) {
+                return Err(PublishError::Corrupted);
+            }
+            session.warn_about_readers(prepared, prepared.before.as_ref()).await;
+            set.members.push(MemberIn { if_version: prepared.request.if_version, ..member });
+        }
+
+        let id = new_commit_id()?;
+        let mut retry = self.retry();
+        loop {
+            match self.client.publish_set(&set, &id).await {
+                Ok(published) => return Ok(published),
+                Err(error) if error.kind() == Some("key-at-work") => retry.back_off(error).await?,
+                Err(error) => retry.pause(error).await?,
+            }
+        }
+    }
+
     /// Uploads the source, and returns its differences from the latest version instead of publishing it.
     #[doc(hidden)] // internal
     pub async fn preview(&self, request: PushRequest) -> Result<(Name, DiffOut), PublishError> {
@@ -122,7 +159,7 @@ impl Session {
             return Err(unexpected_version(&prepared, latest));
         }
         let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
-        let (diff, _hash) = self.send(&prepared, None, recover).await?;
+        let (diff, _hash) = self.send(&prepared, Purpose::DryRun, recover).await?;
         self.warn_about_readers(&prepared, prepared.before.as_ref()).await;
         Ok((prepared.name, diff))
     }
@@ -162,10 +199,10 @@ impl Session {
     async fn send<T: DeserializeOwned>(
         &self,
         prepared: &Prepared,
-        id: Option<&str>,
+        purpose: Purpose<'_>,
         recover: impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
-        let sent = self.send_once(prepared, id, &recover).await;
+        let sent = self.send_once(prepared, purpose, &recover).await;
         if !matches!(sent, Err(PublishError::Source(TreeError::Changed(_)))) {
             return sent;
         }
@@ -173,15 +210,15 @@ impl Session {
         spawn_blocking(move || source.compare_by_content().and_then(|()| source.check_unchanged()))
             .await?
             .map_err(PublishError::Source)?;
-        self.send_once(prepared, id, &recover).await
+        self.send_once(prepared, purpose, &recover).await
     }
 
-    /// Uploads until the server responds, or `recover` finds the result of a failed attempt. Without an `id`, the upload
-    /// is a dry run. Also returns the content's hash, if it was computed.
+    /// Uploads until the server responds, or `recover` finds the result of a failed attempt.
+    /// Also returns the content's hash, if it was computed.
     async fn send_once<T: DeserializeOwned>(
         &self,
         prepared: &Prepared,
-        id: Option<&str>,
+        purpose: Purpose<'_>,
         recover: &impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
         let Prepared { request, name, source, before, .. } = prepared;
@@ -196,14 +233,14 @@ impl Session {
         loop {
             let mut delta = None;
             if source.size_bytes() >= MIN_DELTA_BYTES {
-                if id.is_some() {
+                if matches!(purpose, Purpose::Publish(_)) {
                     self.check(prepared).await?;
                 }
                 let known = self.retry().run(async || self.client.known_chunks(name).await).await?;
                 let known = KnownChunks {
                     hashes: if may_refer { known.hashes } else { Vec::new() },
                     is_extended: may_extend && known.is_extended,
-                    is_prefetched: may_extend && known.is_prefetched && id.is_some(),
+                    is_prefetched: may_extend && known.is_prefetched && matches!(purpose, Purpose::Publish(_)),
                 };
                 delta = Some(plan_delta(prepared, known).await?);
             }
@@ -214,7 +251,7 @@ impl Session {
                 retry = self.retry();
                 most_known = count;
             }
-            let (response, sent) = self.upload(prepared, id, delta).await?;
+            let (response, sent) = self.upload(prepared, purpose, delta).await?;
             sent_bytes += sent.body_bytes;
             let result = match response {
                 // The chunks are gone, for example because of a concurrent push. If this was a refusal instead, the next
@@ -254,7 +291,7 @@ impl Session {
     async fn upload<T: DeserializeOwned>(
         &self,
         Prepared { request, name, source, keys, .. }: &Prepared,
-        id: Option<&str>,
+        purpose: Purpose<'_>,
         delta: Option<Delta>,
     ) -> Result<(Result<T, ClientError>, Sent), PublishError> {
         let total = source.size_bytes();
@@ -262,7 +299,7 @@ impl Session {
         let refers = delta.as_ref().is_some_and(|delta| !delta.known.hashes.is_empty());
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
-        let mut request = pin!(self.client.put(name, request, id, body, length));
+        let mut request = pin!(self.client.put(name, request, purpose, body, length));
         let mut progress = Progress::new("uploading");
         let response = loop {
             let done = sent.borrow_and_update().source_bytes;
@@ -282,6 +319,19 @@ impl Session {
             Err(error) => Err(PublishError::Source(error)),
         }
     }
+}
+
+/// Refuses a member of a set before anything is uploaded.
+fn check_member<'a>(member: &Prepared, earlier: impl Iterator<Item = &'a Prepared>) -> Result<(), PublishError> {
+    let problem = match &member.before {
+        None => "has no version to revert to, so it cannot be part of a set; check the name, or push it alone first",
+        Some(own) if earlier.flat_map(|it| &it.before).any(|other| other.id == own.id) => "is given twice",
+        Some(own) if member.request.if_version.is_some_and(|it| it != own.version) => {
+            return Err(unexpected_version(member, own.version));
+        }
+        Some(_) => return Ok(()),
+    };
+    Err(PublishError::Refused(format!("{} {problem}", member.name)))
 }
 
 /// Runs before the request, because hashing a large source takes longer than a server waits for a body.

@@ -20,7 +20,7 @@ use crate::error::ClientError;
 use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
-use crate::publish::{Session, patch};
+use crate::publish::{Session, fleet_preview, patch};
 
 #[doc(hidden)] // internal
 impl Session {
@@ -151,5 +151,6 @@ pub fn print_diff(name: &Name, diff: &DiffOut, as_patch: bool, out: &mut impl Wr
             "the patch is incomplete: some changes, such as to binary files, are only listed; pull the version instead"
         );
     }
-    diff.omission().map_or(Ok(()), |line| writeln!(out, "{line}"))
+    diff.omission().map_or(Ok(()), |line| writeln!(out, "{line}"))?;
+    diff.fleet.as_ref().map_or(Ok(()), |preview| fleet_preview::print(preview, out))
 }

@@ -17,7 +17,8 @@ const MAX_EXPLAINED: usize = 5;
 
 impl Session {
     /// Publishes the content of version `to` again, by default the last good one. Returns the result and that version's
-    /// number. While a staged rollout is open or aborted, the default is the latest version.
+    /// number. While a staged rollout is open or aborted, the default is the latest version. Without `to`, a set
+    /// returns as a whole.
     ///
     /// # Errors
     /// Fails if a request fails, the version is not retained, or the name gains a version meanwhile.
@@ -33,7 +34,7 @@ impl Session {
             warn(&note);
         }
         let commit = Commit::new(self, name, Some(&latest)).await?;
-        let restore = async || self.client.restore(&latest, target.version, is_now, &commit.id).await;
+        let restore = async || self.client.restore(&latest, target.version, (is_now, to.is_some()), &commit.id).await;
         Ok((commit.run(&target.content_hash, restore).await?, target.version))
     }
 

@@ -19,7 +19,7 @@ use crate::publish::pull::Pulled;
 
 impl Client {
     pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
-        Ok(self.restore(latest, version, false, &new_commit_id()?).await?.into())
+        Ok(self.restore(latest, version, (false, true), &new_commit_id()?).await?.into())
     }
 
     pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {

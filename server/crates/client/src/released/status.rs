@@ -61,9 +61,9 @@ impl TryFrom<Verdict> for Incomplete {
         match verdict {
             Verdict::NoFiles => Ok(Self::NoFiles),
             Verdict::InProgress => Ok(Self::InProgress),
-            Verdict::Failed => Ok(Self::Failed),
+            Verdict::Failed | Verdict::RestartFailed | Verdict::StepFailed(_) | Verdict::NotLive(_) => Ok(Self::Failed),
             Verdict::TimedOut | Verdict::TooFewMachines { .. } => Ok(Self::TimedOut),
-            Verdict::Superseded => Ok(Self::Superseded),
+            Verdict::Superseded | Verdict::Countermanded => Ok(Self::Superseded),
             Verdict::Aborted | Verdict::Interrupted => Err(verdict),
         }
     }

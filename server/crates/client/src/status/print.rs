@@ -41,21 +41,25 @@ impl Listing {
         if json {
             return print_json(&deliveries, out);
         }
-        let (done, open): (Vec<&DeliveryOut>, Vec<_>) =
-            deliveries.iter().partition(|it| it.complete && it.stages.is_none());
+        let (removed, current): (Vec<&DeliveryOut>, Vec<_>) = deliveries.iter().partition(|it| it.removed);
+        let (done, open): (Vec<_>, Vec<_>) = current.into_iter().partition(|it| it.complete && it.stages.is_none());
+        let others = if removed.is_empty() { String::new() } else { format!(", {} no longer deployed", removed.len()) };
         let complete = done.len();
         let machines = summary(self.machines);
         match deliveries.len() {
             0 => writeln!(out, "no files; {machines}")?,
-            files => writeln!(out, "{complete} of {} complete; {machines}", counted(files as u64, "file"))?,
+            files => writeln!(out, "{complete} of {} complete{others}; {machines}", counted(files as u64, "file"))?,
         }
 
         let duplicates = Duplicates::among(deliveries.iter().map(|it| (it.name(), it.id.as_str())));
         let row = |it: &DeliveryOut| {
-            let summary = self.deployed.summary(&it.id, Some(it.counts));
+            let summary =
+                if it.removed { report::REMOVED.to_owned() } else { self.deployed.summary(&it.id, Some(it.counts)) };
             [it.name(), format!("v{}", it.version), summary, duplicates.cell(&it.id)]
         };
-        align(open.into_iter().chain(done).map(row)).iter().try_for_each(|line| writeln!(out, "  {line}"))?;
+        align(open.into_iter().chain(done).chain(removed).map(row))
+            .iter()
+            .try_for_each(|line| writeln!(out, "  {line}"))?;
         duplicates.explain(out)
     }
 }

@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::rollout::StagesState;
+use grapevine_control::wire::service_status::{RestartState, ServiceStatus};
+use grapevine_control::wire::verdict::VerdictState;
+use grapevine_control::wire::wait::Wait;
 use shared::format::counted;
-use shared::wire::fleet::RolloutCounts;
+use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 
 use crate::wait::quorum::Quorum;
 
@@ -33,6 +36,14 @@ pub enum Verdict {
     Superseded,
     #[error("the version failed on at least one machine")]
     Failed,
+    #[error("the restart failed on at least one machine")]
+    RestartFailed,
+    #[error("the machine's {0} is failing; it keeps trying")]
+    StepFailed(&'static str),
+    #[error("another order has replaced this one")]
+    Countermanded,
+    #[error("the service is not live on every machine: {}", .0.word())]
+    NotLive(VerdictState),
     #[error("--min {required} cannot be met with {} expected", counted((*expected).into(), "machine"))]
     TooFewMachines { required: u32, expected: u32 },
     #[error("timed out waiting for the machines")]
@@ -44,9 +55,15 @@ pub enum Verdict {
 impl Verdict {
     pub fn exit_status(self) -> u8 {
         match self {
-            Self::NoFiles | Self::Aborted | Self::Failed | Self::InProgress => 1,
+            Self::NoFiles
+            | Self::Aborted
+            | Self::Failed
+            | Self::RestartFailed
+            | Self::StepFailed(_)
+            | Self::NotLive(_)
+            | Self::InProgress => 1,
             Self::TooFewMachines { .. } | Self::TimedOut => 3,
-            Self::Superseded => 4,
+            Self::Superseded | Self::Countermanded => 4,
             Self::Interrupted => 130,
         }
     }
@@ -59,6 +76,7 @@ impl Terms {
     /// Returns why that is no success so far.
     pub fn verdict(self, delivery: &DeliveryOut) -> Result<(), Verdict> {
         Err(match delivery.stages.as_ref().map(|stages| stages.state) {
+            Some(StagesState::Promoted) | None if self.accepts_removal(delivery) => return Ok(()),
             Some(StagesState::Aborted) => Verdict::Aborted,
             Some(StagesState::Superseded) => Verdict::Superseded,
             Some(StagesState::Running | StagesState::Paused) => self.unfinished(),
@@ -76,6 +94,40 @@ impl Terms {
         })
     }
 
+    /// A removed name is no failure, unless the command has just published it or asks for a number of machines.
+    fn accepts_removal(self, delivery: &DeliveryOut) -> bool {
+        delivery.removed && !delivery.superseded && !self.has_published && self.shortfall(&delivery.counts).is_none()
+    }
+
+    /// Judges a service by the server's verdict.
+    ///
+    /// # Errors
+    /// Returns why that is no success so far.
+    pub fn verdict_of_service(self, ServiceStatus { verdict, .. }: &ServiceStatus) -> Result<(), Verdict> {
+        let counts = RolloutCounts { expected: verdict.total(), done: verdict.live(), ..RolloutCounts::default() };
+        // A rollout that has just begun is not yet the state of any machine.
+        let is_staged = verdict.count(verdict.state) == 0;
+        match verdict.state {
+            _ if self.quorum().is_met(&counts) && !is_staged => Ok(()),
+            VerdictState::Failed | VerdictState::Unhealthy => Err(Verdict::NotLive(verdict.state)),
+            state => Err(self.shortfall(&counts).unwrap_or(self.unfinished_service(state))),
+        }
+    }
+
+    /// # Errors
+    /// Returns why the service's latest restart is no success so far.
+    pub fn verdict_of_restart(self, service: &ServiceStatus) -> Result<(), Verdict> {
+        match restart_counts(service) {
+            counts if self.quorum().is_met(&counts) => Ok(()),
+            counts if counts.failed > 0 => Err(Verdict::RestartFailed),
+            counts => Err(self.shortfall(&counts).unwrap_or(self.unfinished())),
+        }
+    }
+
+    pub(crate) fn unfinished_service(self, state: VerdictState) -> Verdict {
+        if self.limit.is_some() { Verdict::TimedOut } else { Verdict::NotLive(state) }
+    }
+
     pub(super) fn quorum(self) -> Quorum {
         self.min.unwrap_or(Quorum::ALL)
     }
@@ -89,4 +141,24 @@ impl Terms {
         let Some(Quorum::Machines(required)) = self.min else { return None };
         (required > counts.expected).then_some(Verdict::TooFewMachines { required, expected: counts.expected })
     }
+}
+
+/// Counts the machines as a delivery does. Those that get no turn are pending.
+pub(crate) fn restart_counts(service: &ServiceStatus) -> RolloutCounts {
+    let mut counts = RolloutCounts::default();
+    for machine in &service.machines {
+        counts.add(match machine.restart {
+            None => RolloutState::Skipped,
+            Some(RestartState::Done) => RolloutState::Done,
+            Some(_) if machine.machine_state != MachineState::Online => RolloutState::Offline,
+            Some(RestartState::Failed) => RolloutState::Failed,
+            Some(_)
+                if machine.state == VerdictState::Drained || machine.wait.as_ref().is_some_and(Wait::is_blocked) =>
+            {
+                RolloutState::Pending
+            }
+            Some(RestartState::Waiting | RestartState::Restarting) => RolloutState::Fetching,
+        });
+    }
+    counts
 }

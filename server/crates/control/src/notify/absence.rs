@@ -1,76 +1,159 @@
-//! Decides when to announce the names that have lost all their machines, and their return.
+//! Decides when to announce the machines that have gone, the names that have lost all theirs, and their return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shared::ids::Version;
+use shared::ids::{PeerId, Version};
 
 use crate::notify::News;
-use crate::wire::notification::NotifyEvent;
+use crate::wire::notification::{Absent, NotifyEvent};
 
 /// Longer than machines take to report again after a restart of their peer or of the server.
 pub const GRACE_MS: u64 = 20_000;
 
-/// The machines that deploy a name, and are not held.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The machines that are offline or were announced as such, with the published names that they deploy.
+#[derive(Debug, Default)]
 pub struct Attendance {
-    /// The name's latest.
-    pub version: Version,
-    pub online: Vec<String>,
-    pub offline: Vec<String>,
+    /// Also has every announced name that still exists, and each name's latest version. A name is online if any of its
+    /// machines is.
+    pub names: BTreeMap<String, (Version, Contact)>,
+    /// Also has all machines of the announced names.
+    pub machines: BTreeMap<PeerId, Attendee>,
+}
+
+#[derive(Debug)]
+pub struct Attendee {
+    pub name: String,
+    pub contact: Contact,
+    pub deploys: BTreeSet<String>,
+}
+
+/// That of a name is the first among its machines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Contact {
+    Online,
+    Offline,
+    /// It is offline, but held, drained or not meant to return.
+    Excused,
 }
 
 #[derive(Debug, Default)]
 pub struct Absences {
-    /// Since when each name has differed from what was announced.
-    since_ms: BTreeMap<String, u64>,
-    /// The names whose present absence has been announced. Another host may see their machines, and announce that.
-    told: BTreeSet<String>,
+    names: Timers<String>,
+    machines: Timers<PeerId>,
+}
+
+#[derive(Debug)]
+struct Timers<K> {
+    /// The state that differs from what was announced, and since when it has.
+    changed: BTreeMap<K, (Contact, u64)>,
+    /// Those whose present absence has been announced. Another host may see them, and announce that.
+    told: BTreeSet<K>,
 }
 
 impl Absences {
-    /// Returns one event for all names whose machines have gone, and one for all whose machines are back, each with its
-    /// names. `found` has at least the names without an online machine, and the `announced` ones that still exist.
+    /// Returns at most one of each event, with its names. A machine is announced with a name, or else on its own.
     pub fn review(
         &mut self,
-        announced: &mut BTreeSet<String>,
-        found: &BTreeMap<String, Attendance>,
+        announced: &mut Absent,
+        found: &Attendance,
         now_ms: u64,
         grace_ms: u64,
     ) -> Vec<(Vec<String>, News)> {
-        announced.retain(|name| found.contains_key(name));
-        self.told.extend(announced.iter().cloned());
-        self.told.retain(|name| found.get(name).is_some_and(|it| it.online.is_empty()));
-        let event_of = |name: &String, it: &Attendance| match (announced.contains(name), it.online.is_empty()) {
-            (false, true) if !it.offline.is_empty() && !self.told.contains(name) => Some(NotifyEvent::Offline),
-            (true, false) => Some(NotifyEvent::Online),
-            _ => None,
-        };
-        let changed: Vec<_> = found.iter().filter_map(|(name, it)| Some((event_of(name, it)?, name, it))).collect();
-        let since = |name: &String| (name.clone(), self.since_ms.get(name).copied().unwrap_or(now_ms));
-        self.since_ms = changed.iter().map(|(_, name, _)| since(name)).collect();
+        let names = found.names.iter().map(|(name, (_, contact))| (name, *contact));
+        self.names.observe(&mut announced.names, &names.collect(), now_ms);
+        let machines = found.machines.iter().map(|(id, it)| (id, it.contact));
+        self.machines.observe(&mut announced.machines, &machines.collect(), now_ms);
+
         let mut news = Vec::new();
-        for (event, wait_ms) in [(NotifyEvent::Offline, grace_ms), (NotifyEvent::Online, grace_ms / 4)] {
-            let waited_ms = |name: &String| self.since_ms.get(name).map_or(0, |since_ms| now_ms - since_ms);
-            // A peer that is only restarting must not be part of the group.
-            let least_ms = if event == NotifyEvent::Offline { wait_ms / 2 } else { 0 };
-            let group: Vec<_> =
-                changed.iter().filter(|(of, name, _)| *of == event && waited_ms(name) >= least_ms).collect();
-            let is_due = group.iter().any(|(_, name, _)| waited_ms(name) >= wait_ms);
-            let (Some((.., first)), true) = (group.first(), is_due) else {
-                continue;
+        for (contact, of_names, of_machines) in [
+            (Contact::Offline, NotifyEvent::Offline, NotifyEvent::MachinesOffline),
+            (Contact::Online, NotifyEvent::Online, NotifyEvent::MachinesOnline),
+        ] {
+            let names = self.names.due(contact, |_| true, now_ms, grace_ms);
+            let machines = found.machines_of(&names, contact);
+            self.names.settle(&mut announced.names, &names, contact);
+            self.machines.settle(&mut announced.machines, &machines, contact);
+            news.extend(found.news(of_names, names, &machines));
+
+            let is_served = |name: &String| {
+                !announced.names.contains(name) && matches!(found.names.get(name), Some((_, Contact::Online)))
             };
-            let machines =
-                group.iter().flat_map(|(.., it)| if it.online.is_empty() { &it.offline } else { &it.online });
-            let machines = machines.cloned().collect::<BTreeSet<_>>().into_iter().collect();
-            let names: Vec<_> = group.iter().map(|(_, name, _)| (*name).clone()).collect();
-            for name in &names {
-                self.since_ms.remove(name);
-                if !announced.remove(name) {
-                    announced.insert(name.clone());
-                }
-            }
-            news.push((names, News { event, version: first.version, machines, reason: None }));
+            let is_on_its_own = |id: &PeerId| found.machines.get(id).is_some_and(|it| it.deploys.iter().all(is_served));
+            let machines = self.machines.due(contact, is_on_its_own, now_ms, grace_ms);
+            let names = machines.iter().filter_map(|id| found.machines.get(id)).flat_map(|it| it.deploys.clone());
+            self.machines.settle(&mut announced.machines, &machines, contact);
+            news.extend(found.news(of_machines, names.collect(), &machines));
         }
+
+        // Grapevine 0.5.0 stores only the names.
+        announced.machines.extend(found.machines_of(&announced.names, Contact::Offline));
         news
+    }
+}
+
+impl Attendance {
+    fn machines_of(&self, names: &BTreeSet<String>, contact: Contact) -> BTreeSet<PeerId> {
+        let machines = self.machines.iter().filter(|(_, it)| it.contact == contact && !it.deploys.is_disjoint(names));
+        machines.map(|(id, _)| *id).collect()
+    }
+
+    fn news(
+        &self,
+        event: NotifyEvent,
+        names: BTreeSet<String>,
+        machines: &BTreeSet<PeerId>,
+    ) -> Option<(Vec<String>, News)> {
+        let &(version, _) = self.names.get(names.first()?)?;
+        let machines = machines.iter().filter_map(|id| self.machines.get(id)).map(|it| it.name.clone()).collect();
+        Some((Vec::from_iter(names), News { event, version, machines, reason: None }))
+    }
+}
+
+impl<K> Default for Timers<K> {
+    fn default() -> Self {
+        Self { changed: BTreeMap::new(), told: BTreeSet::new() }
+    }
+}
+
+impl<K: Ord + Clone> Timers<K> {
+    fn observe(&mut self, announced: &mut BTreeSet<K>, found: &BTreeMap<&K, Contact>, now_ms: u64) {
+        announced.retain(|key| found.contains_key(key));
+        self.told.extend(announced.iter().cloned());
+        self.told.retain(|key| found.get(key).is_some_and(|contact| *contact != Contact::Online));
+
+        let before = std::mem::take(&mut self.changed);
+        for (&key, &contact) in found {
+            let is_news = match contact {
+                Contact::Online => announced.contains(key),
+                Contact::Offline => !self.told.contains(key),
+                Contact::Excused => false,
+            };
+            if is_news {
+                let earlier = before.get(key).filter(|(earlier, _)| *earlier == contact);
+                self.changed.insert(key.clone(), earlier.copied().unwrap_or((contact, now_ms)));
+            }
+        }
+    }
+
+    /// Returns those to announce together, once the first has waited long enough.
+    fn due(&self, contact: Contact, is_eligible: impl Fn(&K) -> bool, now_ms: u64, grace_ms: u64) -> BTreeSet<K> {
+        let wait_ms = if contact == Contact::Offline { grace_ms } else { grace_ms / 4 };
+        // A peer that is only restarting must not be part of the group.
+        let least_ms = if contact == Contact::Offline { wait_ms / 2 } else { 0 };
+
+        let waited = |ms: u64| -> BTreeSet<K> {
+            let changed = self.changed.iter().filter(|(_, (to, since_ms))| *to == contact && now_ms - since_ms >= ms);
+            changed.map(|(key, _)| key).filter(|key| is_eligible(key)).cloned().collect()
+        };
+        if waited(wait_ms).is_empty() { BTreeSet::new() } else { waited(least_ms) }
+    }
+
+    fn settle(&mut self, announced: &mut BTreeSet<K>, keys: &BTreeSet<K>, contact: Contact) {
+        self.changed.retain(|key, _| !keys.contains(key));
+        if contact == Contact::Offline {
+            announced.extend(keys.iter().cloned());
+        } else {
+            announced.retain(|key| !keys.contains(key));
+        }
     }
 }

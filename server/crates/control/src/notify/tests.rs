@@ -1,11 +1,11 @@
 //! Tests of the grouping and wording of notifications.
 
-use std::collections::BTreeMap;
+use serde_json::json;
 
-use super::absence::{Absences, Attendance, GRACE_MS};
+use super::absence::{Absences, Attendance, Attendee, Contact, GRACE_MS};
 use super::backlog::Attempt;
 use super::*;
-use crate::wire::notification::{Backlogs, Notification};
+use crate::wire::notification::{Absent, Backlogs, Notification};
 
 const START_MS: u64 = 1 << 40;
 
@@ -149,38 +149,109 @@ fn message_is_dropped_only_for_a_later_one_and_never_for_lack_of_a_response() {
 }
 
 #[test]
-fn names_that_lose_their_machines_cause_one_message_and_a_restart_none() {
-    let mut absences = Absences::default();
-    let mut announced = BTreeSet::new();
-    let mut messages = Vec::new();
-    for second in 0..200 {
-        let attendance = |(name, delay): (&str, u64)| {
-            let is_down = (10..25).contains(&second) || (50 + delay..100 + delay).contains(&second);
-            let machines = vec![format!("{name}-1")];
-            let (online, offline) = if is_down { (Vec::new(), machines) } else { (machines, Vec::new()) };
-            (name.to_owned(), Attendance { version: Version(1), online, offline })
-        };
-        let found = BTreeMap::from([("a", 0), ("b", 3)].map(attendance));
-        let news = absences.review(&mut announced, &found, second * 1000, GRACE_MS);
-        messages.extend(news.into_iter().map(|(names, it)| (second, it.event, names.len(), it.machines.len())));
+fn version_in_the_text_of_a_set_belongs_to_its_first_name() {
+    let news = News { event: NotifyEvent::Promoted, version: Version(4), machines: Vec::new(), reason: None };
+    let names = vec!["ci/cert".to_owned(), "ci/key".to_owned()];
+    let message = news.describe(names, vec!["web".to_owned()], Some("ann".to_owned()), "URL".to_owned(), String::new());
+    assert_eq!(message.text, "Service web: ci/cert v4 (with ci/key) by ann was promoted URL");
+}
+
+#[test]
+fn stored_backlog_keeps_its_order_and_hides_new_events_from_an_older_server() {
+    let mut backlogs = Backlogs::default();
+    backlogs.absent.machines.insert(PeerId([1; 32]));
+    for event in [NotifyEvent::MachinesOffline, NotifyEvent::Offline, NotifyEvent::MachinesOnline] {
+        backlogs.push(1, &Notification { event, ..message("a") });
     }
+
+    let stored = json!(backlogs);
+    assert_eq!(stored["receivers"][0]["messages"], json!([message("a")]));
+    assert_eq!(stored["offline"], json!([]));
+    assert_eq!(serde_json::from_str::<Backlogs>(&stored.to_string()).unwrap(), backlogs);
+}
+
+/// Each machine deploys one name.
+fn attendance(machines: &[(&str, Contact)]) -> Attendance {
+    let mut found = Attendance::default();
+    for (number, &(name, contact)) in (0..).zip(machines) {
+        let (_, best) = found.names.entry(name.to_owned()).or_insert((Version(1), contact));
+        *best = contact.min(*best);
+        let attendee = Attendee { name: format!("web-{number}"), contact, deploys: [name.to_owned()].into() };
+        found.machines.insert(PeerId([number; 32]), attendee);
+    }
+    found
+}
+
+fn offline_if(is_down: bool) -> Contact {
+    if is_down { Contact::Offline } else { Contact::Online }
+}
+
+/// Returns the second, event, and numbers of names and machines of each message.
+fn watch_absences<const N: usize>(
+    mut announced: Absent,
+    machines: impl Fn(u64) -> [(&'static str, Contact); N],
+) -> Vec<(u64, NotifyEvent, usize, usize)> {
+    let mut absences = Absences::default();
+    let step = |second| {
+        let news = absences.review(&mut announced, &attendance(&machines(second)), second * 1000, GRACE_MS);
+        news.into_iter().map(move |(names, it)| (second, it.event, names.len(), it.machines.len()))
+    };
+    (0..200).flat_map(step).collect()
+}
+
+#[test]
+fn names_that_lose_their_machines_cause_one_message_and_a_restart_none() {
+    let messages = watch_absences(Absent::default(), |second| {
+        let is_down = |delay: u64| (10..25).contains(&second) || (50 + delay..100 + delay).contains(&second);
+        [("a", offline_if(is_down(0))), ("b", offline_if(is_down(3)))]
+    });
     assert_eq!(messages, [(70, NotifyEvent::Offline, 2, 2), (105, NotifyEvent::Online, 2, 2)]);
 }
 
 #[test]
+fn machines_that_die_together_cause_one_message_without_the_one_that_restarts() {
+    let messages = watch_absences(Absent::default(), |second| {
+        [50..100, 53..103, 65..75, 0..0].map(|down| ("a", offline_if(down.contains(&second))))
+    });
+    assert_eq!(messages, [(70, NotifyEvent::MachinesOffline, 1, 2), (105, NotifyEvent::MachinesOnline, 1, 2)]);
+}
+
+#[test]
+fn machine_is_announced_with_its_name_or_on_its_own_but_not_twice() {
+    let machines = |second| [0..150, 15..100].map(|down| ("a", offline_if(down.contains(&second))));
+    let expected =
+        [(35, NotifyEvent::Offline, 1, 2), (105, NotifyEvent::Online, 1, 1), (155, NotifyEvent::MachinesOnline, 1, 1)];
+    assert_eq!(watch_absences(Absent::default(), machines), expected);
+
+    let of_older_server = Absent { names: ["a".to_owned()].into(), ..Absent::default() };
+    assert_eq!(watch_absences(of_older_server, |second| machines(second.max(15))), expected[1..]);
+}
+
+#[test]
+fn excused_machine_has_neither_gone_nor_returned() {
+    let messages = watch_absences(Absent::default(), |second| {
+        let contact = if (50..100).contains(&second) { Contact::Offline } else { Contact::Excused };
+        [("a", contact), ("a", Contact::Online), ("b", Contact::Excused)]
+    });
+    assert_eq!(messages, [(70, NotifyEvent::MachinesOffline, 1, 1)]);
+}
+
+#[test]
 fn hosts_that_see_different_machines_do_not_take_turns_to_announce_them() {
-    let mut hosts = [Absences::default(), Absences::default()];
-    let mut announced = BTreeSet::new();
-    let mut events = Vec::new();
-    for second in 0..200 {
-        for (index, host) in hosts.iter_mut().enumerate() {
-            let mut machines = [vec!["web-1".to_owned()], Vec::new()];
-            machines.rotate_left(index);
-            let [online, offline] = machines;
-            let found = BTreeMap::from([("a".to_owned(), Attendance { version: Version(1), online, offline })]);
-            let news = host.review(&mut announced, &found, second * 1000, GRACE_MS);
-            events.extend(news.into_iter().map(|(_, it)| it.event));
+    for (other, expected) in [
+        ("b", [NotifyEvent::Offline, NotifyEvent::Online]),
+        ("a", [NotifyEvent::MachinesOffline, NotifyEvent::MachinesOnline]),
+    ] {
+        let mut hosts = [Contact::Online, Contact::Offline].map(|contact| (contact, Absences::default()));
+        let mut announced = Absent::default();
+        let mut events = Vec::new();
+        for second in 0..200 {
+            for (contact, host) in &mut hosts {
+                let found = attendance(&[("a", *contact), (other, Contact::Online)]);
+                let news = host.review(&mut announced, &found, second * 1000, GRACE_MS);
+                events.extend(news.into_iter().map(|(_, it)| it.event));
+            }
         }
+        assert_eq!(events, expected);
     }
-    assert_eq!(events, [NotifyEvent::Offline, NotifyEvent::Online]);
 }

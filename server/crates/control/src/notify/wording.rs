@@ -1,6 +1,6 @@
 //! Turns an event into a message, whose text mentions nobody and links only the dashboard.
 
-use shared::format::{counted, printable, truncated};
+use shared::format::{counted, natural, printable, truncated};
 
 use crate::notify::News;
 use crate::wire::notification::{Notification, NotifyEvent};
@@ -8,6 +8,13 @@ use crate::wire::notification::{Notification, NotifyEvent};
 const MAX_LISTED: usize = 100;
 const MAX_NAMED_IN_TEXT: usize = 3;
 const MAX_TEXT_REASON_BYTES: usize = 300;
+
+impl NotifyEvent {
+    /// Returns whether it concerns a rollout. Several names are then a set, and the version is that of the first.
+    pub fn is_of_rollout(self) -> bool {
+        matches!(self, Self::Promoted | Self::Aborted | Self::Paused)
+    }
+}
 
 impl News {
     pub fn describe(
@@ -19,28 +26,33 @@ impl News {
         time: String,
     ) -> Notification {
         let Self { event, version, mut machines, reason } = self;
-        machines.sort_unstable();
+        machines.sort_by_cached_key(|name| natural(name));
         let machine_count = machines.len();
         let place = listed(&machines, "machine");
-        let (first, others) = names.split_at(names.len().min(MAX_NAMED_IN_TEXT));
-        let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        let name = first.join(", ") + others.as_str();
+        let is = if machine_count == 1 { "is" } else { "are" };
+        let name = abridged(&names);
+        let content = match names.as_slice() {
+            [first, others @ ..] if !others.is_empty() => format!("{first} v{version} (with {})", abridged(others)),
+            _ => format!("{name} v{version}"),
+        };
         let by = publisher.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
         let sentence = match event {
-            NotifyEvent::Promoted => format!("{name} v{version}{by} was promoted"),
-            NotifyEvent::Aborted => format!("The rollout of {name} v{version}{by} was aborted"),
-            NotifyEvent::Paused => format!("The rollout of {name} v{version}{by} is paused"),
-            NotifyEvent::Failed => format!("{name} v{version}{by} failed on {place}"),
-            NotifyEvent::Unhealthy => format!("{name} v{version} is unhealthy on {place}"),
-            NotifyEvent::Recovered => format!("{name} v{version} is healthy again on {place}"),
+            NotifyEvent::Promoted => format!("{content}{by} was promoted"),
+            NotifyEvent::Aborted => format!("The rollout of {content}{by} was aborted"),
+            NotifyEvent::Paused => format!("The rollout of {content}{by} is paused"),
+            NotifyEvent::Failed => format!("{content}{by} failed on {place}"),
+            NotifyEvent::Unhealthy => format!("{content} is unhealthy on {place}"),
+            NotifyEvent::Recovered => format!("{content} is healthy again on {place}"),
             NotifyEvent::Offline => format!("Every machine that deploys {name} is offline ({place})"),
             NotifyEvent::Online => format!("Machines that deploy {name} are online again ({place})"),
+            NotifyEvent::MachinesOffline => format!("{place} {is} offline; other machines still deploy {name}"),
+            NotifyEvent::MachinesOnline => format!("{place} {is} online again"),
             NotifyEvent::Test => "This is a test message from Grapevine".to_owned(),
         };
         let cause = reason.as_deref().and_then(|reason| reason.lines().next());
         let cause = cause.map(|line| format!(": {}", truncated(line, MAX_TEXT_REASON_BYTES))).unwrap_or_default();
-        // Not all of several names need belong to a service.
-        let has_service = !services.is_empty() && names.len() == 1;
+        // Not all names of several machines need belong to a service.
+        let has_service = !services.is_empty() && (names.len() == 1 || event.is_of_rollout());
         let service = if has_service { format!("Service {}: ", listed(&services, "service")) } else { String::new() };
         let line = printable(&format!("{service}{sentence}{cause}"));
         let text = format!("{} {url}", line.split(' ').map(inert).collect::<Vec<_>>().join(" "));
@@ -61,6 +73,12 @@ impl News {
             text,
         }
     }
+}
+
+fn abridged(names: &[String]) -> String {
+    let (first, others) = names.split_at(names.len().min(MAX_NAMED_IN_TEXT));
+    let others = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    first.join(", ") + others.as_str()
 }
 
 fn listed(items: &[String], noun: &str) -> String {

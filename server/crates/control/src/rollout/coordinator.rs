@@ -92,7 +92,16 @@ impl Pulse {
 impl Rollout {
     pub fn new(candidate: Candidate, policy: Policy, now_ms: u64) -> Self {
         let trials = BTreeMap::new();
-        Self { candidate, policy, state: State::Running, stage: 0, trials, stepped_ms: now_ms, progressed_ms: now_ms }
+        Self {
+            candidate,
+            set: Vec::new(),
+            policy,
+            state: State::Running,
+            stage: 0,
+            trials,
+            stepped_ms: now_ms,
+            progressed_ms: now_ms,
+        }
     }
 
     /// Returns whether the candidate can still be promoted.
@@ -423,6 +432,10 @@ impl Rollout {
         let candidate = self.candidate.clone();
         let offer = Box::new(Offer { candidate, order, remaining_ms, soak_ms: self.policy.soak_ms });
         let lacks_slot = trial.is_slotless && trial.is_in_progress();
+        if !self.set.is_empty() {
+            let set = self.set.iter().map(|member| member.name).collect();
+            return Some(ToMachine::SetOffer { offer, has_slot: !lacks_slot, set });
+        }
         Some(if lacks_slot { ToMachine::Admission(offer) } else { ToMachine::Offer(offer) })
     }
 }

@@ -3,6 +3,7 @@
 //! Any host may step it, in one transaction, with reports of any age. `slots` follows what the machines hold, `pool`
 //! counts that against the limits, and `spread` finds how a change has fared so far.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -10,21 +11,23 @@ use shared::ids::{FileId, PeerId, Version};
 use shared::wire::status::{MAX_ITEMS, NameKey};
 use shared::wire::zone::Zone;
 
-use crate::rollout::coordinator::{Condition, Course, Observation, Observations};
+use crate::rollout::coordinator::{Condition, Observation, Observations};
 use crate::rollout::gate::pool::Pools;
 use crate::rollout::gate::spread::Spreads;
 use crate::rollout::services::Services;
-use crate::wire::rollout::{Rollout, State, TrialState};
+use crate::wire::rollout::{Rollout, State};
 use crate::wire::slot::{Cause, Change, NameReport, Outage, Proof, Purpose, ServiceReport, SlotReport};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::Turns;
 use crate::wire::wait::{Wait, WaitReason};
 
+mod drain;
 mod pool;
 mod slots;
 mod spread;
 #[cfg(test)]
 mod tests;
+mod trials;
 
 /// The longest soak of a change that undoes or restarts something.
 pub const UNDO_SOAK_MS: u64 = 10_000;
@@ -64,6 +67,8 @@ pub struct Seen {
     pub contact: Contact,
     /// Whether it is held, and either knows that or is offline. It then counts for nothing.
     pub is_held: bool,
+    /// Whether an operator has ordered its drain, or has ended that while it is offline.
+    pub is_draining: bool,
     /// Whether `report` is its own, and not converted from the claims of an older peer.
     pub keeps_slots: bool,
     pub definitions: Definitions,
@@ -118,20 +123,59 @@ struct Gate<'a> {
 
 /// Applies the reports, and grants turns and trials. The mere passing of time changes nothing.
 pub fn step(ledger: &mut Ledger, view: &View, now_ms: u64) -> Findings {
-    for (file, Coordination { rollout, .. }) in ledger.iter_mut() {
-        if let Some((rollout, observations)) = rollout.as_mut().zip(view.observations.get(file)) {
-            rollout.step(observations, now_ms);
+    for file in leaders(ledger) {
+        if let Some(mut rollout) = ledger.get_mut(&file).and_then(|it| it.rollout.take()) {
+            view.observations_for(&rollout).inspect(|observations| rollout.step(observations, now_ms));
+            put_back(ledger, rollout);
         }
     }
     slots::follow(ledger, view, now_ms);
 
-    let pools = Pools::new(ledger, view);
+    let mut pools = Pools::new(ledger, view);
+    slots::of_drained(view, now_ms).for_each(|slot| pools.add(slot));
     let mut gate = Gate { view, ledger, pools, spreads: Spreads::new(view), findings: Findings::default(), now_ms };
     // Turns go first, because they undo damage, or bring a machine to the state that a candidate was made for.
     gate.grant_turns();
     gate.grant_trials();
     gate.settle();
     gate.findings
+}
+
+/// Ends the open rollouts whose base is no longer the latest version, and those of the sets that have lost a member.
+pub fn end_stale_rollouts(ledger: &mut Ledger) {
+    for Coordination { rollout, latest, .. } in ledger.values_mut() {
+        if let Some(rollout) = rollout.as_mut().filter(|it| it.is_open() && Some(it.candidate.base) != *latest) {
+            rollout.state = State::Superseded;
+        }
+    }
+
+    let ending = |stored: &Coordination| {
+        let own = stored.rollout.as_ref()?;
+        own.set.iter().find_map(|member| own.ending_beside(ledger.get(&member.file).and_then(|it| it.rollout.as_ref())))
+    };
+    let endings: Vec<_> = ledger.values().map(ending).collect();
+    for (rollout, state) in ledger.values_mut().zip(endings).filter_map(|(it, state)| it.rollout.as_mut().zip(state)) {
+        rollout.state = state;
+    }
+}
+
+/// Stores a rollout that has been changed, and gives the other members of its set the same progress.
+pub fn put_back(ledger: &mut Ledger, rollout: Rollout) {
+    for member in &rollout.set {
+        ledger
+            .get_mut(&member.file)
+            .into_iter()
+            .flat_map(|it| &mut it.rollout)
+            .for_each(|other| other.follow(&rollout));
+    }
+    let stored = ledger.entry(rollout.candidate.update.file.clone()).or_default();
+    stored.rollout = Some(rollout);
+}
+
+/// Returns the files whose rollouts need a step of their own.
+fn leaders(ledger: &Ledger) -> Vec<FileId> {
+    let leads = |it: &Rollout| !(it.is_open() && it.is_follower());
+    ledger.iter().filter(|(_, it)| it.rollout.as_ref().is_some_and(leads)).map(|(file, _)| file.clone()).collect()
 }
 
 impl Turns {
@@ -143,14 +187,6 @@ impl Turns {
 }
 
 impl Coordination {
-    /// Ends an open rollout whose base is no longer the latest version.
-    pub fn end_stale_rollout(&mut self) {
-        if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_open() && Some(it.candidate.base) != self.latest)
-        {
-            rollout.state = State::Superseded;
-        }
-    }
-
     /// Returns whether `--now` covers the change that a name wants. It covers no second attempt.
     fn is_urgent(&self, name: &NameReport, now_ms: u64) -> bool {
         let Turns { urgent_until_ms, urgent_rollout, .. } = self.turns;
@@ -159,13 +195,21 @@ impl Coordination {
             Cause::Version | Cause::Repair => {
                 urgent_rollout.is_none() && self.latest == Some(version) && name.rejected != Some(version)
             }
-            Cause::Settings | Cause::Restart | Cause::Removal => false,
+            Cause::Settings | Cause::Restart | Cause::Removal | Cause::Order(_) | Cause::Drain => false,
         };
         now_ms < urgent_until_ms && name.wants.is_some_and(is_covered)
     }
 }
 
 impl View {
+    fn observations_for(&self, rollout: &Rollout) -> Option<Cow<'_, Observations>> {
+        if rollout.set.is_empty() || !rollout.is_open() {
+            return self.observations.get(&rollout.candidate.update.file).map(Cow::Borrowed);
+        }
+        let members: Vec<_> = rollout.set.iter().map(|it| self.observations.get(&it.file)).collect::<Option<_>>()?;
+        Some(Cow::Owned(Observations::of_set(rollout.candidate.rollout, &members)))
+    }
+
     fn observation(&self, machine: &PeerId, name: NameKey) -> Option<&Observation> {
         self.observations.get(self.files.get(&name)?)?.online.get(machine)
     }
@@ -217,7 +261,10 @@ impl<'a> Gate<'a> {
         let answered = slots::numbers(self.ledger);
         let is_open =
             |id: &PeerId, service: &ServiceReport| service.request.is_some_and(|it| !answered.contains(&(*id, it)));
-        let mut queue: Vec<_> = view.active().filter(|(id, _, service)| is_open(id, service)).collect();
+        let open = view.active().filter(|(id, _, service)| is_open(id, service));
+        let (drains, mut queue): (Vec<_>, Vec<_>) = open.partition(|(.., service)| service.drain_request().is_some());
+        drains.chunk_by(|one, other| one.0 == other.0).for_each(|requests| self.grant_drain(requests));
+
         queue.sort_by_cached_key(|&(id, seen, service)| {
             let observations = || service.names.iter().filter_map(|it| view.observation(id, it.name));
             let is_failing = observations().any(|it| it.condition == Condition::Failing);
@@ -330,123 +377,6 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// The rollout that has waited longest goes first, so that the trials of a service's names alternate.
-    fn grant_trials(&mut self) {
-        let view = self.view;
-        let running = |(name, file): (&'a NameKey, &'a FileId)| {
-            let rollout = self.ledger.get(file)?.rollout.as_ref().filter(|it| it.state == State::Running)?;
-            Some((rollout.progressed_ms, *name, file))
-        };
-
-        for (_, name, file) in view.files.iter().filter_map(running).collect::<BTreeSet<_>>() {
-            let Some(observations) = view.observations.get(file) else { continue };
-            let Some(mut rollout) = self.ledger.get_mut(file).and_then(|it| it.rollout.take()) else { continue };
-            let wait = self.fill_stage(name, &mut rollout, observations);
-            self.findings.trials.extend(wait.map(|wait| (name, wait)));
-            self.ledger.entry(file.clone()).or_default().rollout = Some(rollout);
-        }
-    }
-
-    /// Returns the names of the machines whose failures keep others from applying a fleet configuration. Like failed holders,
-    /// they may need that configuration themselves, and so must not wait for those trials to end.
-    fn blockers(&self, observations: &Observations) -> BTreeSet<String> {
-        let is_applying = |id| observations.online.get(id).is_some_and(|it| it.is_applying);
-        let waits = self.findings.turns.values().flatten();
-        let blocked = waits.filter(|(id, wait)| wait.reason >= WaitReason::Failed && is_applying(*id));
-        blocked.flat_map(|(_, wait)| wait.machines.clone()).collect()
-    }
-
-    /// Begins as many trials as the stage allows. Returns why the next machine has to wait.
-    fn fill_stage(&mut self, name: NameKey, rollout: &mut Rollout, observations: &Observations) -> Option<Arc<Wait>> {
-        let view = self.view;
-        let blockers = self.blockers(observations);
-        let mut ready = rollout.ready(observations, self.now_ms);
-        ready.retain(|id| {
-            let has_failed = view.machines.get(id).is_some_and(|seen| {
-                // Such a machine may be serving, so it goes first only within the limits.
-                let has_lost_slot =
-                    self.pools.has_lost_slot(id, seen, name) && self.judge_trial(id, name, rollout).is_ok();
-                has_lost_slot
-                    || view.may_fix(seen, name)
-                    || blockers.contains(&seen.name)
-                    || outage(seen, name) == Some(Outage::Failed)
-            });
-            if has_failed {
-                self.begin_trial(id, name, rollout);
-            }
-            !has_failed
-        });
-
-        let in_doubt = rollout.in_doubt(observations);
-        if !in_doubt.is_empty() {
-            return Some(view.wait(WaitReason::Unconfirmed, &in_doubt));
-        }
-        let mut vacancies = rollout.vacancies(observations);
-        if vacancies == 0 {
-            return None;
-        }
-        let has_yet_to_try = |id: &&PeerId| {
-            let is_due = rollout
-                .trials
-                .get(id)
-                .is_some_and(|it| !it.is_away && (it.is_waiting() || matches!(it.state, TrialState::Trying(_))));
-            is_due && view.observation(id, name).is_some_and(|it| it.course != Course::Deferred)
-        };
-        let failing = observations.online.iter().filter(|(_, it)| it.condition == Condition::Failing);
-        let unhealthy: Vec<_> = failing.map(|(id, _)| id).filter(has_yet_to_try).collect();
-
-        let mut obstacle = None;
-        for id in rollout.queue(&ready, observations, self.now_ms) {
-            if vacancies == 0 {
-                return None;
-            }
-            if !unhealthy.is_empty() && !view.is_failing(&id, name) {
-                return obstacle.max(Some(view.wait(WaitReason::Unhealthy, unhealthy)));
-            }
-            match self.judge_trial(&id, name, rollout) {
-                Ok(()) => {
-                    self.begin_trial(&id, name, rollout);
-                    vacancies -= 1;
-                }
-                Err(wait) => obstacle = obstacle.max(Some(wait)),
-            }
-        }
-        obstacle
-    }
-
-    /// A trial needs the slots of all the machine's services that have the name. It gets them at once, because two machines
-    /// that each had one would wait for each other.
-    fn judge_trial(&mut self, id: &PeerId, name: NameKey, rollout: &Rollout) -> Result<(), Arc<Wait>> {
-        let view = self.view;
-        let is_read = |seen: &&Seen| !seen.report.unread.contains(&name) && services_of(seen, name).next().is_some();
-        let seen = view.machines.get(id).filter(is_read).ok_or_else(|| view.wait(WaitReason::Reconnecting, [id]))?;
-        if outage(seen, name).is_some() {
-            return Ok(());
-        }
-        services_of(seen, name).try_for_each(|service| {
-            self.pools
-                .get(&service.declared, name, Some(&rollout.policy))
-                .map_or(Ok(()), |pool| pool.admit(view, id, seen))
-        })
-    }
-
-    fn begin_trial(&mut self, id: &PeerId, name: NameKey, rollout: &mut Rollout) {
-        let Some(seen) = self.view.machines.get(id) else { return };
-        let needs_slot = outage(seen, name).is_none();
-        let attempt = rollout.admit(id, needs_slot, self.now_ms);
-        if needs_slot {
-            for service in services_of(seen, name) {
-                self.give(
-                    *id,
-                    seen,
-                    service,
-                    Purpose::Trial { rollout: rollout.candidate.rollout, attempt },
-                    vec![name],
-                );
-            }
-        }
-    }
-
     fn give(&mut self, id: PeerId, seen: &Seen, service: &ServiceReport, purpose: Purpose, names: Vec<NameKey>) {
         let slot = slots::new(id, seen, service, purpose, names, self.now_ms);
         if slots::store(self.ledger, self.view, &slot) {
@@ -466,15 +396,6 @@ impl<'a> Gate<'a> {
             }
         }
     }
-}
-
-fn services_of(seen: &Seen, name: NameKey) -> impl Iterator<Item = &ServiceReport> {
-    seen.report.services.iter().filter(move |service| service.has(name))
-}
-
-/// Returns `None` if any of the machine's services with the name may be in use.
-fn outage(seen: &Seen, name: NameKey) -> Option<Outage> {
-    services_of(seen, name).map(|service| service.outage).reduce(Option::and)?
 }
 
 /// Drops the names whose `after` is not among `names`.

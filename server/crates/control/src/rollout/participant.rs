@@ -1,8 +1,12 @@
 //! A machine's side of a rollout: what its servers allow. Requests may be repeated, and arrive in any order.
 
-use shared::ids::{FileId, Version};
-use shared::wire::status::MAX_ITEMS;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use shared::ids::{FileId, Version};
+use shared::wire::status::{MAX_ITEMS, NameKey};
+
+use crate::wire::set::Tie;
 use crate::wire::slot::{self, Change};
 use crate::wire::trial::{Candidate, Offer, Order, RolloutEnd, RolloutId};
 use crate::wire::turn::{HoldMark, TurnOrder};
@@ -22,6 +26,11 @@ pub struct Orders {
     pub settled: Vec<Change>,
     pub heard_ms: u64,
     pub hold: HoldMark,
+    pub drain: HoldMark,
+    /// The restart counters of the declared services.
+    pub restarts: Arc<BTreeMap<String, u64>>,
+    /// The greatest version that a server has answered an inquiry about, and its answer.
+    pub ties: Option<(Version, Vec<Tie>)>,
     /// The most that any known server can enforce.
     pub pacing: Pacing,
 }
@@ -32,8 +41,10 @@ pub enum Pacing {
     None,
     /// Only a name's own policy. Such a server does not even answer the request for another name's first release.
     Names,
-    #[default]
     Services,
+    /// It also publishes sets, and answers inquiries about them.
+    #[default]
+    Sets,
 }
 
 impl Pacing {
@@ -41,7 +52,8 @@ impl Pacing {
         match version.get(.."0.0.".len()) {
             Some("0.1." | "0.2." | "0.3.") => Self::None,
             Some("0.4.") => Self::Names,
-            _ => Self::Services,
+            Some("0.5.") => Self::Services,
+            _ => Self::Sets,
         }
     }
 }
@@ -55,6 +67,17 @@ impl Orders {
 
     pub fn receive_grant(&mut self, grant: slot::Grant) {
         remember(&mut self.grants, grant);
+    }
+
+    pub fn receive_ties(&mut self, version: Version, ties: Vec<Tie>) {
+        if self.ties.as_ref().is_none_or(|(known, _)| *known < version) {
+            self.ties = Some((version, ties));
+        }
+    }
+
+    pub fn receive_restart(&mut self, service: String, counter: u64) {
+        let known = Arc::make_mut(&mut self.restarts).entry(service).or_default();
+        *known = counter.max(*known);
     }
 
     pub fn receive_settled(&mut self, change: Change) {
@@ -75,6 +98,8 @@ pub struct Participant {
     rollout: RolloutId,
     file: Option<FileId>,
     candidate: Option<Candidate>,
+    /// All names of its set, or none.
+    set: Vec<NameKey>,
     /// When the candidate was first offered.
     offered_ms: u64,
     grant: Option<Grant>,
@@ -121,6 +146,7 @@ impl Participant {
         &mut self,
         Offer { candidate, order, remaining_ms, soak_ms }: Offer,
         has_slot: bool,
+        set: Vec<NameKey>,
         now_ms: u64,
     ) {
         self.advance_to(&candidate.update.file, candidate.rollout);
@@ -129,6 +155,7 @@ impl Participant {
         }
         if self.candidate.replace(candidate).is_none() {
             self.offered_ms = now_ms;
+            self.set = set;
         }
         // A repeated grant must not extend the deadline.
         if let Order::Try { attempt, is_confirmed } = order
@@ -153,6 +180,10 @@ impl Participant {
 
     pub fn rollout(&self) -> RolloutId {
         self.rollout
+    }
+
+    pub fn set(&self) -> &[NameKey] {
+        &self.set
     }
 
     pub fn file(&self) -> Option<&FileId> {

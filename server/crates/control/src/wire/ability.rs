@@ -14,6 +14,8 @@ pub enum Ability {
     UnpacksLargeDirectories,
     /// It reports its services, and keeps a slot until it is back.
     KeepsSlots,
+    /// It keeps sets together, and obeys restarts and drains.
+    ObeysOrders,
 }
 
 /// A set in which a server ignores the bits that it does not know.
@@ -23,10 +25,16 @@ pub struct Abilities(u64);
 impl Abilities {
     /// Returns those of a peer of this build.
     pub fn own(exports: bool) -> Self {
-        [Ability::ReadsConfidential, Ability::TakesTurns, Ability::UnpacksLargeDirectories, Ability::KeepsSlots]
-            .into_iter()
-            .chain(exports.then_some(Ability::Exports))
-            .collect()
+        [
+            Ability::ReadsConfidential,
+            Ability::TakesTurns,
+            Ability::UnpacksLargeDirectories,
+            Ability::KeepsSlots,
+            Ability::ObeysOrders,
+        ]
+        .into_iter()
+        .chain(exports.then_some(Ability::Exports))
+        .collect()
     }
 
     /// Returns those of a peer that states none, as none does up to Grapevine 0.4.0. It may export.
@@ -34,6 +42,10 @@ impl Abilities {
         let abilities: &[_] = match version.get(.."0.0.".len()) {
             Some("0.1." | "0.2.") => &[Ability::Exports],
             Some("0.3.") => &[Ability::Exports, Ability::ReadsConfidential],
+            // A machine that reconnects must not seem to have left its drain until it states its abilities.
+            Some(later) if later >= "0.6." => {
+                &[Ability::Exports, Ability::ReadsConfidential, Ability::TakesTurns, Ability::ObeysOrders]
+            }
             _ => &[Ability::Exports, Ability::ReadsConfidential, Ability::TakesTurns],
         };
         abilities.iter().copied().collect()

@@ -12,6 +12,7 @@ use crate::wire::wait::Wait;
 /// The status of one file version on every machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = RolloutOut)]
+#[expect(clippy::struct_excessive_bools, reason = "independent properties of a JSON object")]
 pub struct DeliveryOut {
     /// File ID.
     pub id: String,
@@ -34,6 +35,10 @@ pub struct DeliveryOut {
     /// in `GET /rollouts`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_stored: bool,
+    /// Whether no machine is expected because the name's deployments were removed after this version was published.
+    /// Omitted if it is `false`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
     /// What the counts do not show, such as the deployments that a fleet configuration has taken off machines. Omitted if
     /// it is empty, and in `GET /rollouts`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

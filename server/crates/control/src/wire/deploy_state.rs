@@ -6,7 +6,7 @@ use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::status::NameKey;
 
 use crate::wire::deploy_status::LiveRelease;
-use crate::wire::slot::Made;
+use crate::wire::slot::{Made, Maintenance};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{HoldMark, PolicyRecord};
 
@@ -44,6 +44,15 @@ pub struct State {
     pub turn_delay_ms: Option<u64>,
     #[serde(default)]
     pub hold: HoldMark,
+    /// The latest beginning or end of an operator's drain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<HoldMark>,
+    /// The declared service, and its restart counter at the latest reload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restarted: Option<(String, u64)>,
+    /// The releases of other names with which the current one is accepted or left.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub partners: Vec<(NameKey, Version)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<Box<PolicyRecord>>,
     /// The name that the policy and the turns belong to.
@@ -80,6 +89,8 @@ pub struct ServiceState {
     pub soak_ms: u64,
     /// Whether the other machines wait for that soak.
     pub is_first: bool,
+    #[serde(default)]
+    pub maintenance: Maintenance,
 }
 
 /// The way out of the load balancer and back. A service without `drain` takes the same steps.

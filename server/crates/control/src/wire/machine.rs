@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::wire::condition_code::ConditionCode;
 use crate::wire::deploy_report::Definition;
 use crate::wire::deploy_status::Disk;
+use crate::wire::order::DrainOut;
 use crate::wire::service::ServiceOut;
 use crate::wire::turn::HoldOut;
 
@@ -69,6 +70,9 @@ pub struct MachineOut {
     pub zone: Option<Zone>,
     #[serde(default)]
     pub hold: Option<HoldOut>,
+    /// Omitted unless an operator has drained the machine, and it is not back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<DrainOut>,
     /// Empty up to Grapevine 0.3.0. Only admins and viewers see the deployments of other users' names.
     #[serde(default)]
     #[schema(inline)]

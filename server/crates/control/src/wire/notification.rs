@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shared::ids::{PeerId, Version};
 
 /// The body of one request to a receiver.
@@ -47,6 +47,10 @@ pub enum NotifyEvent {
     /// One is online again.
     Online,
     Test,
+    /// Some machines are offline, and each of their names has another that is not.
+    MachinesOffline,
+    /// Machines that were announced as offline are back.
+    MachinesOnline,
 }
 
 /// The messages that have yet to be delivered, as they are stored. Times are Unix milliseconds.
@@ -54,12 +58,22 @@ pub enum NotifyEvent {
 pub struct Backlogs {
     /// In the order of `--notify`.
     pub receivers: Vec<Backlog>,
-    /// The names that were announced as offline, and not yet as online.
-    pub offline: BTreeSet<String>,
+    #[serde(flatten)]
+    pub absent: Absent,
+}
+
+/// The names and machines that were announced as offline, and not yet as online.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Absent {
+    #[serde(rename = "offline")]
+    pub names: BTreeSet<String>,
+    #[serde(rename = "offline_machines", default)]
+    pub machines: BTreeSet<PeerId>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
+    #[serde(flatten, serialize_with = "split", deserialize_with = "join")]
     pub messages: VecDeque<Notification>,
     /// Since when the receiver has answered every attempt with a problem that may pass.
     pub deferred_since_ms: Option<u64>,
@@ -82,4 +96,33 @@ pub struct Announced {
     pub passing_since_ms: Option<u64>,
     /// Number of outages that closely followed a recovery.
     pub relapses: u32,
+}
+
+/// Grapevine 0.5.0 could load no backlog with an event that it does not know. It ignores a second list instead.
+#[derive(Serialize, Deserialize)]
+struct StoredMessages<T> {
+    messages: VecDeque<T>,
+    /// Each with its position among all messages.
+    #[serde(default = "Vec::new")]
+    more_messages: Vec<(usize, T)>,
+}
+
+fn split<S: Serializer>(all: &VecDeque<Notification>, serializer: S) -> Result<S::Ok, S::Error> {
+    let mut stored = StoredMessages { messages: VecDeque::new(), more_messages: Vec::new() };
+    for (position, message) in all.iter().enumerate() {
+        if matches!(message.event, NotifyEvent::MachinesOffline | NotifyEvent::MachinesOnline) {
+            stored.more_messages.push((position, message));
+        } else {
+            stored.messages.push_back(message);
+        }
+    }
+    stored.serialize(serializer)
+}
+
+fn join<'de, D: Deserializer<'de>>(deserializer: D) -> Result<VecDeque<Notification>, D::Error> {
+    let StoredMessages { mut messages, more_messages } = StoredMessages::deserialize(deserializer)?;
+    for (position, message) in more_messages {
+        messages.insert(position.min(messages.len()), message);
+    }
+    Ok(messages)
 }

@@ -18,6 +18,11 @@ pub struct PublishOut {
     /// would become.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stages: Option<StagesOut>,
+    /// The results of the other members of a set. Omitted for a single name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(no_recursion)]
+    #[expect(clippy::use_self, reason = "the schema needs the name")]
+    pub with: Vec<PublishOut>,
 }
 
 /// The `--json` output of `grapevine push` and `grapevine rollback`.

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::wire::policy::Policy;
 use crate::wire::releases::Note;
 use crate::wire::rollout::{StagesOut, StagesState};
+use crate::wire::verdict::{Verdict, VerdictState};
 
 /// A name and the machines that deploy it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -22,6 +23,8 @@ pub struct ReleaseOut {
     pub filename: String,
     /// The latest version.
     pub version: u64,
+    #[serde(default)]
+    pub verdict: Verdict,
     /// When `stages` began, or else when the latest version was published (RFC 3339).
     pub changed_at: String,
     /// The note of the same change.
@@ -98,6 +101,9 @@ pub struct ReleaseMachine {
     pub id: PeerId,
     pub name: String,
     pub state: ReleaseState,
+    /// Its part in the name's verdict.
+    #[serde(default)]
+    pub verdict: VerdictState,
     #[serde(default)]
     pub held: bool,
     /// The version that it runs. A candidate has the number that it would become.
@@ -180,7 +186,8 @@ impl ReleaseOut {
             format!("rollout of v{} {state} in stage {} of {count}", stages.version, stages.stage)
         });
         let drift = (self.drifted > 0).then(|| format!("drift on {}", counted(self.drifted.into(), "machine")));
-        let parts = rollout.into_iter().chain(drift).chain(self.held_remark());
+        let unstarted = (self.verdict.state == VerdictState::Unstarted).then(|| self.verdict.summary());
+        let parts = rollout.into_iter().chain(unstarted).chain(drift).chain(self.held_remark());
         parts.reduce(|earlier, part| format!("{earlier}; {part}"))
     }
 

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use shared::wire::names::EntryOut;
 use utoipa::ToSchema;
 
+use crate::wire::fleet_preview::FleetPreviewOut;
+use crate::wire::set::Companion;
+
 /// Maximum size of a message, in bytes of UTF-8.
 pub const MAX_MESSAGE_BYTES: usize = 1000;
 
@@ -20,6 +23,9 @@ pub struct Note {
     /// Set if this version narrowed the readers: machines that are now excluded may have the versions up to this number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exposed_until: Option<u64>,
+    /// The other members of its set. Omitted if it was published alone.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<Companion>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -70,6 +76,20 @@ pub struct DiffOut {
     pub changes: Vec<ChangeOut>,
     /// Whether the limits left any of them without its patch.
     pub patches_omitted: bool,
+    /// Only in the dry run of a name that machines follow with `config-from`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fleet: Option<FleetPreviewOut>,
+}
+
+/// The `--json` output of `grapevine push --dry-run`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DryRunReport {
+    pub name: String,
+    #[serde(flatten)]
+    pub diff: DiffOut,
+    /// The other members of a set. Omitted for a single name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with: Vec<Self>,
 }
 
 /// An entry that was added, removed or changed. A file that is not in a directory has the last segment of its name as path.

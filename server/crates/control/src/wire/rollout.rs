@@ -11,6 +11,7 @@ use utoipa::ToSchema;
 
 use crate::wire::halt::Halt;
 use crate::wire::policy::Policy;
+use crate::wire::set::Tie;
 use crate::wire::trial::Candidate;
 use crate::wire::wait::Wait;
 
@@ -18,6 +19,9 @@ use crate::wire::wait::Wait;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rollout {
     pub candidate: Candidate,
+    /// All members of its set, or none. Each has a rollout with this ID, and [`crate::rollout::set`] keeps them equal.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub set: Vec<Tie>,
     pub policy: Policy,
     pub state: State,
     /// Index of the current stage.

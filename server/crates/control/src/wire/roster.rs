@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use shared::ids::{PeerId, Version};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::labels::Labels;
 use shared::wire::roster::{MachineSource, Timing};
 use shared::wire::status::{FileReport, MachineInfo, NameKey};
@@ -35,6 +35,21 @@ pub struct StoredMachine {
     pub abilities: Option<Abilities>,
     #[serde(default)]
     pub unrecovered: Vec<(NameKey, Version)>,
+    /// The files that it no longer deploys, each with the latest version at that time.
+    #[serde(default)]
+    pub removed: BTreeMap<FileId, Version>,
+    #[serde(default)]
+    pub suffix: Suffix,
+}
+
+/// The part that tells a machine's display name from those of its namesakes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Suffix {
+    #[default]
+    None,
+    Port,
+    PortAndId,
 }
 
 /// The permanent machines that any host knows.

@@ -5,6 +5,7 @@ use shared::ids::{PeerId, Version};
 use shared::wire::status::NameKey;
 use shared::wire::zone::Zone;
 
+use crate::wire::mark::HoldMark;
 use crate::wire::trial::RolloutId;
 
 /// All services of a machine at one instant. Replaces its previous report.
@@ -30,6 +31,25 @@ pub struct ServiceReport {
     /// Whether an earlier request for them has ended with a failed `check` or `drain`.
     pub is_retry: bool,
     pub outage: Option<Outage>,
+    /// The latest beginning or end of an operator's drain that it knows.
+    pub drain: HoldMark,
+    pub maintenance: Maintenance,
+    /// Why `drain` fails during maintenance.
+    pub drain_failure: Option<String>,
+}
+
+/// A service's way through a drain that an operator has ordered.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Maintenance {
+    #[default]
+    None,
+    /// The drain has ended, and the service is not back yet.
+    Ending,
+    /// It changes nothing, and runs no check.
+    Drained,
+    /// The same, but `drain` has yet to succeed.
+    Draining,
 }
 
 /// Why a further change cannot take a service out of use.
@@ -54,6 +74,10 @@ pub struct NameReport {
     pub made: Option<Made>,
     /// The version that has failed here outside a rollout.
     pub rejected: Option<Version>,
+    /// The service's restart counter at the name's latest reload. `None` if it has no `reload`, or knows no counter.
+    pub restarted: Option<u64>,
+    /// The version whose ties it needs to know.
+    pub inquires: Option<Version>,
 }
 
 /// A change of one name outside a rollout. Equal changes on different machines vouch for each other.
@@ -79,6 +103,10 @@ pub enum Cause {
     /// The service must read a release that the machine already has.
     Restart,
     Removal,
+    /// An operator has raised the restart counter to this value.
+    Order(u64),
+    /// An operator has drained the machine.
+    Drain,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,9 +203,25 @@ impl Slot {
     }
 }
 
+impl Maintenance {
+    pub fn is_active(self) -> bool {
+        self >= Self::Drained
+    }
+}
+
 impl NameReport {
     pub fn new(name: NameKey) -> Self {
-        Self { name, live: None, wants: None, after: Vec::new(), is_changing: false, made: None, rejected: None }
+        Self {
+            name,
+            live: None,
+            wants: None,
+            after: Vec::new(),
+            is_changing: false,
+            made: None,
+            rejected: None,
+            restarted: None,
+            inquires: None,
+        }
     }
 
     /// Returns its latest change, until that has reached every online machine.
@@ -189,6 +233,11 @@ impl NameReport {
 impl ServiceReport {
     pub fn has(&self, name: NameKey) -> bool {
         self.names.iter().any(|it| it.name == name)
+    }
+
+    /// Returns the name under which it asks for a slot in order to drain, if it does.
+    pub fn drain_request(&self) -> Option<NameKey> {
+        self.names.iter().find(|it| it.wants.is_some_and(|change| change.cause == Cause::Drain)).map(|it| it.name)
     }
 
     pub fn group(&self) -> Vec<NameKey> {

@@ -15,7 +15,7 @@
 //! A variant's position is its kind on the wire, so a new message goes last and raises [`Message::KINDS`].
 
 use serde::{Deserialize, Serialize};
-use shared::ids::{FileId, PeerId};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::status::{
     Digests, FileReport, Hello, MAX_DEPLOYMENTS, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES, MachineInfo, Message,
     NameKey, Revision, StatusError, limit,
@@ -26,6 +26,7 @@ use crate::wire::deploy_report::{DeploymentReport, Health, MAX_DEFINITION_BYTES}
 use crate::wire::deploy_status::Details;
 use crate::wire::prefetch::{MAX_UPLOADS, Upload};
 use crate::wire::service::Membership;
+use crate::wire::set::Tie;
 use crate::wire::slot::{Change, Grant, SlotReport};
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
 use crate::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
@@ -93,6 +94,17 @@ pub enum ToMachine {
     Admission(Box<Offer>),
     /// The change has reached every online machine.
     Settled(NameKey, Change),
+    /// The offer for one member of a set, which a peer that would try it alone cannot read.
+    SetOffer {
+        offer: Box<Offer>,
+        has_slot: bool,
+        set: Vec<NameKey>,
+    },
+    /// Answers an inquiry: the name's versions up to this one need no others than these.
+    Ties(NameKey, Version, Vec<Tie>),
+    /// A declared service's restart counter.
+    Restart(String, u64),
+    Drain(HoldMark),
 }
 
 impl Message for ToServer {
@@ -127,6 +139,8 @@ impl Message for ToServer {
             Self::Slots(SlotReport { services, .. }) => {
                 // Deployments that are ending come on top of the defined ones.
                 limit("name list", services.iter().map(|it| it.names.len().max(1)).sum(), 4 * MAX_DEPLOYMENTS)?;
+                let mut failures = services.iter().flat_map(|service| &service.drain_failure);
+                failures.try_for_each(|reason| limit("failure reason", reason.len(), MAX_TEXT_BYTES))?;
                 let mut declared = services.iter().flat_map(|service| &service.declared);
                 declared.try_for_each(|name| limit("service name", name.len(), MAX_NAME_BYTES))
             }
@@ -135,14 +149,21 @@ impl Message for ToServer {
     }
 }
 
+impl ToMachine {
+    pub fn offer(&self) -> Option<&Offer> {
+        let (Self::Offer(offer) | Self::Admission(offer) | Self::SetOffer { offer, .. }) = self else { return None };
+        Some(offer)
+    }
+}
+
 impl Message for ToMachine {
-    const KINDS: u8 = 14;
+    const KINDS: u8 = 18;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
             Self::Sync(digests) => digests.check(),
             Self::Refused { reason } => limit("reason", reason.len(), MAX_TEXT_BYTES),
-            Self::Offer(offer) | Self::Admission(offer) => {
+            Self::Offer(offer) | Self::Admission(offer) | Self::SetOffer { offer, .. } => {
                 limit("file name", offer.candidate.update.name.len(), MAX_TEXT_BYTES)
             }
             Self::Uploads(uploads) => {
@@ -150,7 +171,10 @@ impl Message for ToMachine {
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
             }
             Self::Policy(_, record) => check_policy(record),
-            Self::Welcome { .. }
+            Self::Restart(service, _) => limit("service name", service.len(), MAX_NAME_BYTES),
+            Self::Ties(..)
+            | Self::Drain(_)
+            | Self::Welcome { .. }
             | Self::Retry { .. }
             | Self::End(_)
             | Self::Turn(_)

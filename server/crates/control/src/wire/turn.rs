@@ -8,6 +8,7 @@ use shared::wire::status::NameKey;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
+pub use crate::wire::mark::HoldMark;
 use crate::wire::slot::{Purpose, Slot};
 use crate::wire::trial::RolloutId;
 
@@ -133,13 +134,6 @@ impl From<Turns> for StoredTurns {
         let siblings = slots.iter().flat_map(others).collect();
         Self { holders, urgent_until_ms, siblings, slots: Some(slots), urgent_rollout }
     }
-}
-
-/// The beginning or the end of a hold. Servers and the machine each keep the later of two.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct HoldMark {
-    pub at_ms: u64,
-    pub is_held: bool,
 }
 
 /// A machine's latest hold, as it is stored.

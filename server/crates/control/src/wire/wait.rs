@@ -37,6 +37,8 @@ pub enum WaitReason {
     Unhealthy,
     /// Machines that have made the change have no recent pass.
     Unconfirmed,
+    /// An operator has drained machines, which keep their slots.
+    Drained,
     /// Machines have a slot, and are offline.
     Offline,
     /// Machines have failed in their slot, and are not back.
@@ -72,6 +74,10 @@ impl Wait {
             WaitReason::Unconfirmed => {
                 format!("no recent health check has passed on {machines}; if that lasts, run {hold} or push with --now")
             }
+            WaitReason::Drained => format!(
+                "blocked by {machines} (drained); run {}, or {hold} for a long repair",
+                command("machines undrain", first)
+            ),
             WaitReason::Offline => format!(
                 "blocked by {machines} (offline, and possibly out of service); start the peer, run {hold} or {forget}, \
                  or push with --now"

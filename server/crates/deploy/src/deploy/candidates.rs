@@ -7,7 +7,7 @@ use std::sync::Arc;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::rollout::participant::{Orders, Pacing, Participant};
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
-use grapevine_control::wire::turn::{HoldMark, PolicyRecord};
+use grapevine_control::wire::turn::PolicyRecord;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::signed::{Signature, SignedUpdate};
@@ -27,7 +27,8 @@ pub(super) struct Candidates {
     files: HashMap<FileId, QualifiedName>,
     /// Whether the machine may read each confidential file.
     confidential: HashMap<FileId, bool>,
-    hold: HoldMark,
+    /// The orders about the whole machine: its hold, its drain and the restart counters.
+    common: Orders,
     /// The known servers. Beyond `MAX_ITEMS`, those with the oldest Grapevine are dropped.
     servers: BTreeSet<(Pacing, PeerId)>,
 }
@@ -232,11 +233,11 @@ impl Candidates {
         Some(update)
     }
 
-    pub(super) fn receive_offer(&mut self, offer: Offer, has_slot: bool, now_ms: u64) -> bool {
+    pub(super) fn receive_offer(&mut self, offer: Offer, has_slot: bool, set: Vec<NameKey>, now_ms: u64) -> bool {
         let Some(named) = name_of(&offer.candidate.update).and_then(|name| self.names.get_mut(&name)) else {
             return false;
         };
-        named.participant.receive_offer(offer, has_slot, now_ms);
+        named.participant.receive_offer(offer, has_slot, set, now_ms);
         named.wake();
         true
     }
@@ -289,8 +290,8 @@ impl Candidates {
         self.servers.last().map(|(pacing, _)| *pacing).unwrap_or_default()
     }
 
-    pub(super) fn receive_hold(&mut self, mark: HoldMark) {
-        self.hold = self.hold.max(mark);
+    pub(super) fn tell_all(&mut self, change: impl FnOnce(&mut Orders)) {
+        change(&mut self.common);
         self.names.values().for_each(Named::wake);
     }
 
@@ -350,7 +351,13 @@ impl Candidates {
             pushes: if is_pushed { named.pushes } else { 0 },
             participant: named.participant.clone(),
             candidate,
-            orders: Orders { hold: self.hold, pacing: self.pacing(), ..named.orders.clone() },
+            orders: Orders {
+                hold: self.common.hold,
+                drain: self.common.drain,
+                restarts: Arc::clone(&self.common.restarts),
+                pacing: self.pacing(),
+                ..named.orders.clone()
+            },
             is_unsettled: named.is_unsettled,
             policy: named.policy.clone(),
             trust: self.trust.clone(),

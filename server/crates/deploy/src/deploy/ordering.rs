@@ -107,7 +107,7 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         };
         let name = self.target.name();
         match self.target.removal {
-            _ if report.hold.is_held => Adoption::Applied,
+            _ if report.hold.is_held || report.is_in_maintenance => Adoption::Applied,
             None => self.progress(report).unwrap_or_else(|problem| Adoption::Failed(format!("{name} {problem}"))),
             Some(Removal::Stopped) if report.has_stop_failed => {
                 Adoption::Failed(format!("{name} was not removed: {}", report.health.reason().unwrap_or_default()))

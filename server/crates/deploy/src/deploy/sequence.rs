@@ -17,6 +17,7 @@ use crate::deploy::sequence::host::Host;
 pub use crate::deploy::sequence::member::Member;
 use crate::deploy::sequence::planner::{Id, Mode, Name, Next, Situation, plan};
 use crate::deploy::sequence::slot::{PATIENCE_MS, Request};
+use crate::deploy::sequence::version::Retry;
 use crate::deploy::target::Target;
 
 mod change;
@@ -24,10 +25,13 @@ mod digest;
 mod drain;
 mod health;
 pub mod host;
+mod maintenance;
 mod member;
 mod planner;
 mod removal;
 mod report;
+mod restart;
+mod set;
 mod slot;
 mod storage;
 mod trial;
@@ -54,6 +58,8 @@ pub struct Sequence<H: Host> {
     round_ms: u64,
     /// Why the latest attempt to save the state has failed, which is logged once.
     save_failure: Option<String>,
+    /// The attempts to run `drain` for an operator.
+    draining: Retry,
     rng: Rng,
     is_one_run: bool,
     /// How much longer to wait for a turn, if no server has ever been reached.
@@ -90,6 +96,7 @@ impl<H: Host> Sequence<H> {
             well_since_ms: None,
             round_ms: 0,
             save_failure: None,
+            draining: Retry::default(),
             default_delay_ms: rng.below(PATIENCE_MS),
             rng,
             is_one_run,
@@ -104,7 +111,8 @@ impl<H: Host> Sequence<H> {
                 Next::Unpack(id) => Box::pin(self.unpack(id, self.is_granted(id))).await,
                 Next::UnpackOffer(id) => Box::pin(self.unpack(id, true)).await,
                 Next::Change(permit, moves) => Box::pin(self.change(permit, moves)).await,
-                Next::Decline(id) => self[id].decline(),
+                Next::Decline(id) => self.with_mates(id).into_iter().for_each(|id| self[id].decline()),
+                Next::Drain => Box::pin(self.drain_for_maintenance()).await,
                 Next::Undrain => Box::pin(self.undrain()).await,
                 Next::Resume => self.resume_service(),
                 Next::Finish => self.finish(),
@@ -132,13 +140,16 @@ impl<H: Host> Sequence<H> {
         self.round_ms = self.now_ms();
         self.refresh().await;
         self.remember_orders();
+        self.review_maintenance();
+        self.members.iter_mut().for_each(Member::adopt_restart_counter);
         self.ids().for_each(|id| self.review_version(id));
         self.review_checks();
-        self.review_soak().await;
+        self.review_soak();
+        self.review_sets().await;
 
         for id in self.ids() {
-            if !self.is_held() && self[id].is_usable() {
-                self.review_trial(id).await;
+            if !self.is_paused() && self[id].is_usable() {
+                self.review_trial(id);
                 self.inspect(id).await;
             }
             self.review_offer(id);
@@ -156,6 +167,7 @@ impl<H: Host> Sequence<H> {
             is_changing: self.is_changing(id),
             is_table: self[id].target.service.is_none(),
             has_new_offer: self[id].has_new_offer(),
+            partners: self.partners(id),
         };
         let first = &self[Id(0)].seen;
         let has_started = self.members.iter().any(Member::has_run);
@@ -172,6 +184,7 @@ impl<H: Host> Sequence<H> {
             found: self.found(),
             is_over: self.is_over(),
             answer: self.answer(),
+            may_drain: self.round_ms >= self.draining.due_ms,
         }
     }
 
@@ -185,7 +198,8 @@ impl<H: Host> Sequence<H> {
             }
         }
 
-        let timers = self.members.iter().flat_map(Member::timers).chain(self.request_timers());
+        let timers =
+            self.members.iter().flat_map(Member::timers).chain(self.request_timers()).chain([self.draining.due_ms]);
         let until_ms = timers.filter(|at_ms| *at_ms > self.round_ms).fold(u64::MAX, u64::min);
         self.run_checks(until_ms).await;
     }
@@ -205,6 +219,11 @@ impl<H: Host> Sequence<H> {
 
     fn is_changing(&self, id: Id) -> bool {
         self.state.names.contains(&self[id].key)
+    }
+
+    /// Returns whether an operator's order may begin, because no change awaits its result or is soaking.
+    fn is_between_changes(&self) -> bool {
+        !self.is_starting && self.state.slot.is_none_or(|slot| slot.has_failed)
     }
 
     /// Returns the deployments that share the check of `id`: its declared service, or only its name.

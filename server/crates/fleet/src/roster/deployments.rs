@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::name_key;
+use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::{Details, LiveRelease, Outcome};
 use grapevine_control::wire::status_message::ToMachine;
@@ -10,12 +11,16 @@ use grapevine_control::wire::trial::Progress;
 use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
-use shared::wire::status::{FileReport, Phase};
+use shared::wire::fleet::RolloutCounts;
+use shared::wire::status::{FileReport, MAX_DEPLOYMENTS, NameKey, Phase};
 
 use crate::delivery::{Delivery, LegacyProbes};
 use crate::machine::Machine;
 use crate::roster::Roster;
 use crate::standing::Fate;
+
+/// The error with which peers up to Grapevine 0.5.0 fail a version that a trial has overtaken.
+const OVERTAKEN: &str = "a candidate runs instead";
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]
@@ -52,6 +57,42 @@ impl Roster {
             let versions = machine.live.get(file).into_iter().flatten();
             self.unrecorded.outcomes.extend(versions.map(|version| (file.clone(), *version)));
         }
+    }
+
+    /// Converts the report of an older peer. A version that a trial has overtaken keeps the result that it had before.
+    pub(super) fn without_overtaking(&self, peer: PeerId, report: FileReport) -> FileReport {
+        if report.error.as_deref().and_then(|error| error.lines().last()) != Some(OVERTAKEN) {
+            return report;
+        }
+        let Some(machine) = self.machines.get(&peer).filter(|it| !it.can(Ability::KeepsSlots)) else { return report };
+
+        match machine.files.get(&report.file, self.index.slots(&report.file), report.revision) {
+            Some(known) if known.phase == Phase::ExportFailed => FileReport { error: known.error.cloned(), ..report },
+            Some(_) | None => FileReport { phase: Phase::Stored, error: None, ..report },
+        }
+    }
+
+    /// Remembers the published names that a machine has deployed so far, and that are not among `deployed`.
+    pub(super) fn note_removals(&mut self, peer: PeerId, deployed: &[NameKey]) {
+        let before = self.machines.get(&peer).into_iter().flat_map(|machine| &machine.info.deployments);
+        let latest = before.filter(|it| !deployed.contains(it)).filter_map(|it| self.index.latest(self.file_of(*it)?));
+        let removed: Vec<_> = latest.map(|update| (update.file.clone(), update.version)).collect();
+
+        let Some(machine) = self.machines.get_mut(&peer) else { return };
+        for (file, version) in removed {
+            if machine.removed.len() >= MAX_DEPLOYMENTS {
+                machine.removed.pop_first();
+            }
+            machine.removed.insert(file, version);
+        }
+    }
+
+    /// Returns whether no machine expects a version because its deployments have been removed. A machine must vouch for
+    /// that, so that forgetting them all does not pass for a removal.
+    pub(super) fn is_removed(&self, file: &FileRecord, counts: RolloutCounts) -> bool {
+        counts.expected == 0
+            && self.machines.values().any(|machine| machine.removed.get(&file.id) == Some(&file.version))
+            && !self.machines.values().any(|machine| machine.deploys(Some(&file.owner), &file.name))
     }
 
     /// Notes a result for a deployed name. This is the only source of live versions for peers of release 0.2.0.

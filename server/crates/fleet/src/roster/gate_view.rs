@@ -103,6 +103,7 @@ impl Roster {
                 zone: machine.zone.clone(),
                 contact: machine.contact(),
                 is_held: machine.is_set_aside(),
+                is_draining: machine.is_draining() || (!machine.is_online() && machine.drain().is_some()),
                 keeps_slots: machine.slots.is_some(),
                 definitions: self.definitions(machine, &rejected),
                 report: machine.own_report().unwrap_or_else(|| Arc::new(self.convert_claims(machine, ledger))),
@@ -128,10 +129,13 @@ impl Roster {
         let readers = self.index.readers(file);
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
             let is_out = machine.is_out_of_service(key);
-            let is_excused = machine.is_held() || is_out || machine.exclusion(readers).is_some();
+            let is_draining = machine.is_draining();
+            let may_change = (machine.is_held() && !machine.is_set_aside())
+                || (is_draining && !machine.is_held() && !machine.is_at_rest(key));
+            let is_excused = machine.is_held() || is_draining || is_out || machine.exclusion(readers).is_some();
             let record = machine.records.get(&key);
             // Another host may have newer reports of an offline machine.
-            if (machine.is_held() && !machine.is_set_aside()) || (is_out && !machine.is_online()) {
+            if may_change || (is_out && !machine.is_online()) {
                 seen.away.insert(*id, Absence::Halting);
             } else if is_out {
                 seen.away.insert(*id, Absence::OutOfService);

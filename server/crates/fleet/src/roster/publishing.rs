@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shared::format::{counted, printable};
+use shared::format::{counted, natural, printable};
 use shared::ids::{FileId, PeerId};
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
@@ -14,7 +14,7 @@ use shared::wire::update::FileUpdate;
 use crate::delivery::{Delivery, LegacyProbes, unspecified_failure};
 use crate::file_states::timing;
 use crate::machine::Machine;
-use crate::names::unique_names;
+use crate::names::{Named, unique_names};
 use crate::roster::Roster;
 
 /// Number of most recently changed files whose deliveries the event stream follows.
@@ -72,8 +72,10 @@ impl Roster {
         if !std::mem::take(&mut self.names_changed) {
             return;
         }
-        let machines: Vec<_> = self.machines.iter().map(|(id, machine)| (*id, machine.source, &machine.info)).collect();
-        for (name, (id, machine)) in unique_names(&machines).into_iter().zip(&mut self.machines) {
+        for (Named { name, kept }, (id, machine)) in unique_names(&self.machines).into_iter().zip(&mut self.machines) {
+            if std::mem::replace(&mut machine.suffix, kept) != kept && machine.source != MachineSource::Local {
+                self.unsaved.insert(*id);
+            }
             if machine.name != name {
                 machine.name = name;
                 self.unpublished.insert(*id);
@@ -219,7 +221,7 @@ impl Roster {
         if names.is_empty() {
             return self.hub.clear(condition);
         }
-        names.sort_unstable();
+        names.sort_by_cached_key(|name| natural(name));
         let count = counted(u64::try_from(names.len()).unwrap_or(u64::MAX), "machine");
         let more = if names.len() > MAX_NAMED { ", …" } else { "" };
         names.truncate(MAX_NAMED);

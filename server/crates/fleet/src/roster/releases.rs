@@ -5,12 +5,17 @@ use std::collections::BTreeMap;
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState, TrialOut};
-use grapevine_control::wire::rollout::{Rollout, Trial};
+use grapevine_control::wire::rollout::{Rollout, State, Trial};
 use grapevine_control::wire::service::Presence;
-use grapevine_storage::store::metadata::FileRecord;
+use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
+use grapevine_control::wire::wait::Wait;
+use grapevine_storage::store::releases::Release;
+use shared::format::natural;
 use shared::ids::PeerId;
+use shared::wire::status::NameKey;
 
 use crate::LegacyProbes;
+use crate::delivery::Delivery;
 use crate::machine::Machine;
 use crate::roster::Roster;
 use crate::roster::services::Declared;
@@ -26,6 +31,7 @@ pub enum Listed {
 
 #[derive(Debug, Default)]
 pub struct Listing {
+    pub verdict: Verdict,
     pub counts: BTreeMap<ReleaseState, u32>,
     pub drifted: u32,
     pub unstarted: u32,
@@ -37,8 +43,74 @@ pub struct Listing {
     pub machines: Vec<ReleaseMachine>,
 }
 
+/// One machine's state for one name.
+#[derive(Clone, Copy)]
+pub(super) struct Judged<'a> {
+    pub(super) id: &'a PeerId,
+    pub(super) machine: &'a Machine,
+    pub(super) state: ReleaseState,
+    pub(super) verdict: VerdictState,
+}
+
+impl Machine {
+    /// Returns the names that the service of `name` lacks for its first start.
+    pub(super) fn missing(&self, name: NameKey) -> impl Iterator<Item = &String> {
+        let own = self.records.get(&name).filter(|it| it.has(Presence::Incomplete));
+        let unlinked =
+            self.records.values().filter(move |it| it.runs.is_none() && own.is_some_and(|own| own.is_grouped_with(it)));
+        unlinked.flat_map(|it| &it.definitions).map(|definition| &definition.name)
+    }
+}
+
 impl Roster {
-    pub(crate) fn release(&mut self, latest: &FileRecord, staged: Option<&Rollout>, listed: Listed) -> Listing {
+    pub(super) fn judge_machines(&self, base: &Delivery<'_>, release: &Release) -> Vec<Judged<'_>> {
+        let deploying = self.machines.iter().filter(|(_, machine)| base.is_deployed_by(machine));
+        let judge = |(id, machine)| {
+            base.judge(id, machine, release).map(|(state, verdict)| Judged { id, machine, state, verdict })
+        };
+        deploying.filter_map(judge).collect()
+    }
+
+    /// Returns the state of a name's rollout, and who blocks its trials.
+    pub(super) fn judge_rollout(
+        &self,
+        Release { latest, rollout, .. }: &Release,
+    ) -> Option<(VerdictState, Option<Wait>)> {
+        Some(match rollout.as_ref()?.state {
+            State::Aborted(_) => (VerdictState::Aborted, None),
+            State::Paused(_) => (VerdictState::Paused, None),
+            _ => match self.blockage(name_key(&latest.owner, &latest.name), true) {
+                None => (VerdictState::RollingOut, None),
+                wait => (VerdictState::Blocked, wait),
+            },
+        })
+    }
+
+    pub(super) fn verdict(&self, base: &Delivery<'_>, release: &Release, rows: &[Judged<'_>]) -> Verdict {
+        let key = name_key(&release.latest.owner, &release.latest.name);
+        let (rollout, stall) = self.judge_rollout(release).unzip();
+        let mut verdict = Verdict::new(rows.iter().map(|it| (it.verdict, it.machine.is_held())), rollout);
+
+        let worst = verdict.counts.keys().next().filter(|state| **state < VerdictState::Live);
+        let first = rows.iter().filter(|it| Some(&it.verdict) == worst).min_by_key(|it| natural(&it.machine.name));
+        verdict.machine = first.map(|it| Concerned {
+            id: *it.id,
+            name: it.machine.name.clone(),
+            detail: base.explain(it.id, it.machine, release.rollout.as_ref(), (it.state, it.verdict)),
+        });
+
+        let machines = || rows.iter().map(|it| it.machine).filter(|machine| !machine.is_held());
+        let runs = machines().filter_map(|it| it.records.get(&key)?.runs.as_ref());
+        verdict.versions = runs.filter(|it| it.rollout.is_none()).map(|it| it.version.0).collect();
+        verdict.missing = machines().flat_map(|it| it.missing(key)).cloned().collect();
+        verdict.wait =
+            machines().filter_map(|it| it.wait(key)).filter(|it| it.is_blocked()).max().cloned().max(stall.flatten());
+        verdict
+    }
+
+    pub(crate) fn release(&mut self, release: &Release, listed: Listed) -> Listing {
+        let latest = &release.latest;
+        let staged = release.rollout.as_ref();
         self.refresh_names();
         let legacy = LegacyProbes::default();
         let base = self.delivery_of(latest, latest.version, &legacy);
@@ -46,16 +118,15 @@ impl Roster {
         let drift = |machine: &Machine| machine.records.get(&key)?.drift.clone();
         let halted = base.halt.as_ref().map(|halt| halt.message.clone());
         let mut listing = Listing { halted, held: self.held(key, &latest.id), ..Listing::default() };
-        let mut rows = Vec::new();
-        for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
-            let Some(state) = base.release_state(id, machine, staged) else { continue };
+        let mut rows = self.judge_machines(&base, release);
+        listing.verdict = self.verdict(&base, release, &rows);
+        for &Judged { state, machine, .. } in &rows {
             if !machine.is_held() {
                 *listing.counts.entry(state).or_default() += 1;
             }
             listing.drifted += u32::from(drift(machine).is_some());
             listing.unstarted += u32::from(machine.records.get(&key).is_some_and(|it| it.has(Presence::Incomplete)));
             listing.old.extend(machine.is_old().then(|| machine.name.clone()));
-            rows.push((state, id, machine));
         }
         let forecast = match staged {
             Some(staged) if !matches!(listed, Listed::Worst) => {
@@ -64,14 +135,14 @@ impl Roster {
             Some(_) | None => BTreeMap::new(),
         };
         match listed {
-            Listed::All => rows.sort_unstable_by_key(|(state, _, machine)| (*state, &machine.name)),
-            Listed::Only(wanted) => rows.retain(|(_, id, _)| **id == wanted),
+            Listed::All => rows.sort_unstable_by_key(|it| (it.state, &it.machine.name)),
+            Listed::Only(wanted) => rows.retain(|it| *it.id == wanted),
             Listed::Worst => {
-                rows.retain(|(state, ..)| matches!(state, ReleaseState::Failed | ReleaseState::Offline));
-                rows = Vec::from_iter(rows.into_iter().min_by_key(|(state, _, machine)| (*state, &machine.name)));
+                rows.retain(|it| matches!(it.state, ReleaseState::Failed | ReleaseState::Offline));
+                rows = Vec::from_iter(rows.into_iter().min_by_key(|it| (it.state, &it.machine.name)));
             }
         }
-        let describe = |(state, id, machine): (ReleaseState, &PeerId, &Machine)| {
+        let describe = |Judged { id, machine, state, verdict }: Judged<'_>| {
             let trial = staged.and_then(|staged| staged.trials.get(id));
             let failure = trial.and_then(Trial::failure);
             let is_granted = trial.is_some_and(|trial| trial.attempt > 0);
@@ -81,6 +152,7 @@ impl Roster {
                 id: *id,
                 name: machine.name.clone(),
                 state,
+                verdict,
                 held: machine.is_held(),
                 live_version: base.current_version(machine).map(|version| version.0),
                 runs_candidate: machine.records.get(&key).is_some_and(|record| record.candidate().is_some()),

@@ -163,7 +163,7 @@ impl Roster {
             }
             ToServer::Trial(report) => open.trials.as_mut().ok_or(Refusal::OutOfSequence)?.record(report),
             ToServer::Deployment(record) => self.set_record(peer, record),
-            ToServer::Slots(report) => machine.slots = Some(report.into()),
+            ToServer::Slots(report) => self.set_slots(peer, report),
             ToServer::Abilities(abilities) => {
                 machine.abilities = Some(abilities);
                 self.mark_changed(peer);
@@ -189,6 +189,7 @@ impl Roster {
     }
 
     fn set_info(&mut self, ticket: Ticket, mut info: MachineInfo) {
+        self.note_removals(ticket.peer, &info.deployments);
         let Some(machine) = self.machines.get_mut(&ticket.peer) else { return };
         if let Some(observed) = ticket.remote.filter(|_| info.addr.ip().is_unspecified()) {
             info.addr.set_ip(observed);
@@ -218,7 +219,7 @@ impl Roster {
 
     pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
         for report in files {
-            let report = self.corrected(peer, report);
+            let report = self.without_overtaking(peer, self.corrected(peer, report));
             self.note_result(peer, &report);
             let position = self.index.position(&report.file, report.revision);
             if let Some(position) = position {

@@ -32,6 +32,7 @@ impl Roster {
             let differs = |listed: &StoredMachine| {
                 MachineInfo { addr: own.info.addr, ..listed.info.clone() } != own.info
                     || listed.deployments != own.deployments
+                    || listed.suffix < own.suffix
             };
             // A machine may report for the first time and stop between two exchanges.
             let is_first_report = |listed: &StoredMachine| {
@@ -69,6 +70,10 @@ impl Roster {
                 }
                 known.member = listed.member;
                 known.set_info(listed.info.clone());
+                known.removed.clone_from(&listed.removed);
+            }
+            (Some(known), Some(listed)) if known.suffix < listed.suffix && known.info.name == listed.info.name => {
+                known.suffix = listed.suffix;
             }
             (Some(known), None) if is_outdated(known) && known.source != MachineSource::Local => self.forget(id),
             _ => return false,
@@ -101,6 +106,8 @@ fn description(machine: &Machine) -> StoredMachine {
         info,
         member: machine.member,
         deployments,
+        removed: machine.removed.clone(),
+        suffix: machine.suffix,
         ..Machine::unreported().stored()
     }
 }

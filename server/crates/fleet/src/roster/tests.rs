@@ -8,6 +8,7 @@ use grapevine_control::wire::delivery::DeliveryMachine;
 use grapevine_control::wire::roster::SharedRoster;
 use grapevine_control::wire::status_message::ToServer;
 use grapevine_net::pki::member_registry::EnrolledPeer;
+use grapevine_storage::store::deployments::DeploymentChanges;
 use shared::gossip::close_reason;
 use shared::gossip::close_reason::Refusal::RevokedSigner;
 use shared::gossip::signatures::Verifier;
@@ -26,7 +27,7 @@ use shared::wire::status::{Arrival, DigestKey, Digests, FileReport, Hello, Machi
 use super::*;
 use crate::file_states::FileStates;
 use crate::roster::reports::{Refusal, Ticket};
-use crate::store::{ROSTER_FILE, Store};
+use crate::store::{ROSTER_FILE, Store, member_names};
 
 const SERVER: PeerId = PeerId([0; 32]);
 const PEER: PeerId = PeerId([1; 32]);
@@ -431,6 +432,74 @@ fn machine_that_is_too_old_for_a_large_directory_is_named() {
         ["old: too old for a directory of more than 64 GiB; upgrade it to Grapevine 0.5.0"]
     );
     assert_eq!([notes(64, MEDIA_TYPE).len(), notes(65, "application/octet-stream").len()], [0, 0]);
+}
+
+#[test]
+fn overtaken_version_has_failed_only_on_the_older_peers_that_tried_it() {
+    let mut server = roster(Loaded::default());
+    let halted = update(1, 1);
+    server.register(&halted, true);
+    for (number, errors) in [(1, &["health: down", "a candidate runs instead"][..]), (2, &["a candidate runs instead"])]
+    {
+        let mut hello = hello(PeerId([number; 32]), "web", number.into());
+        hello.info.version = "0.5.0".to_owned();
+        hello.info.deployments.extend(key_of(&halted));
+        let ticket = connect(&mut server, hello).unwrap().0;
+        for &error in errors {
+            let failure = FileReport { error: Some(error.to_owned()), ..report(&halted, Phase::ExportFailed) };
+            server.report(ticket, ToServer::Files(vec![failure])).unwrap();
+        }
+    }
+
+    let mut changes = DeploymentChanges::default();
+    server.take_deployment_changes(&mut changes);
+    assert_eq!(changes.outcomes[&(halted.file.clone(), halted.version)].1, [PEER]);
+    assert_eq!(row(&mut server, &halted).detail, "health: down");
+}
+
+fn names(roster: &mut Roster) -> Vec<String> {
+    roster.list().into_iter().map(|machine| machine.name).collect()
+}
+
+#[test]
+fn machine_keeps_its_name_without_its_neighbours_after_a_restart_and_on_another_host() {
+    for (port, name) in [(9201, "vm:9203"), (9203, "vm:9203#0101010101")] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut store, loaded) = Store::open(dir.path()).unwrap();
+        let mut server = roster(loaded);
+        let mut other = roster(Loaded::default());
+        server.connect(hello(PEER, "vm", 9203), Some(Ipv4Addr::LOCALHOST.into()), Some(PEER)).unwrap();
+        save(&mut server, &mut store);
+        let shared = server.merge(&SharedRoster::new());
+        other.merge(&shared);
+
+        connect(&mut server, hello(PeerId([2; 32]), "vm", port)).unwrap();
+        server.publish();
+        server.forget(PeerId([2; 32]));
+        assert_eq!(names(&mut server), [name]);
+        other.merge(&server.merge(&shared));
+        assert_eq!(names(&mut other), [name]);
+
+        save(&mut server, &mut store);
+        assert_eq!(member_names(dir.path()).unwrap(), [name, "vm"].map(|name| (name.to_owned(), PEER)));
+        let mut server = roster(Store::open(dir.path()).unwrap().1);
+        for (reported, expected) in [("vm", name), ("web", "web")] {
+            connect(&mut server, hello(PEER, reported, 9203)).unwrap();
+            assert_eq!(names(&mut server), [expected]);
+        }
+    }
+}
+
+#[test]
+fn replacement_inherits_the_name_of_a_dead_machine() {
+    let mut server = roster(Loaded::default());
+    let ticket = join(&mut server, Vec::new()).0;
+    server.disconnect(ticket, MachineState::Offline);
+    connect(&mut server, hello(PeerId([2; 32]), "web", 1)).unwrap();
+    assert_eq!(names(&mut server), ["web:1#0101010101", "web:1#0202020202"]);
+
+    server.forget(PEER);
+    assert_eq!(names(&mut server), ["web"]);
 }
 
 /// For the simulation.

@@ -105,15 +105,13 @@ impl Roster {
         let Some(open) = self.machines.get_mut(&machine).and_then(|machine| machine.connection.as_mut()) else {
             return;
         };
-        let (file, position) = match &request {
-            ToMachine::Offer(offer) | ToMachine::Admission(offer) => {
-                (offer.candidate.update.file.clone(), (offer.candidate.rollout, Some(offer.order)))
-            }
-            ToMachine::End(end) => (end.file.clone(), (end.rollout, None)),
+        let (file, position) = match (&request, request.offer()) {
+            (_, Some(offer)) => (offer.candidate.update.file.clone(), (offer.candidate.rollout, Some(offer.order))),
+            (ToMachine::End(end), None) => (end.file.clone(), (end.rollout, None)),
             _ => return,
         };
-        let granted = match &request {
-            ToMachine::Offer(offer) | ToMachine::Admission(offer) if offer.order != Order::Prepare => {
+        let granted = match request.offer() {
+            Some(offer) if offer.order != Order::Prepare => {
                 let Candidate { rollout, update, .. } = &offer.candidate;
                 key_of(update).zip(Some(Content {
                     file: file.clone(),

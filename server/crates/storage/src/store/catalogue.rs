@@ -59,25 +59,25 @@ impl Catalogue {
 
 type Work<E> = Box<dyn FnOnce(&dyn Sql) -> Result<Erased, E> + Send>;
 
-/// The outcome of a transaction that may have changed a file.
+/// The outcome of a transaction that may have changed files.
 #[derive(Debug)]
 pub(super) struct Committed<T> {
     value: T,
-    change: Option<LoggedChange>,
+    changes: Vec<LoggedChange>,
     /// Blobs that lost a reference.
     released: Vec<ContentHash>,
 }
 
 impl<T> Committed<T> {
     pub(super) fn unchanged(value: T) -> Self {
-        Self { value, change: None, released: Vec::new() }
+        Self { value, changes: Vec::new(), released: Vec::new() }
     }
 
     /// `shared_with` lists the users to notify besides the owner.
     pub(super) fn changed(value: T, change: ChangeKind, file: &FileRecord, shared_with: Vec<UserId>) -> Self {
         let (version, size_bytes, owner) = (file.version, file.size_bytes, file.owner.clone());
         let change = LoggedChange { file: file.id.clone(), version, change, size_bytes, owner, shared_with };
-        Self { value, change: Some(change), released: Vec::new() }
+        Self { value, changes: vec![change], released: Vec::new() }
     }
 
     pub(super) fn releasing(mut self, released: Vec<ContentHash>) -> Self {
@@ -85,9 +85,9 @@ impl<T> Committed<T> {
         self
     }
 
-    /// Combines two results, of which at most one has a change.
-    pub(super) fn and(self, other: Committed<()>) -> Self {
-        Self { change: self.change.or(other.change), ..self }.releasing(other.released)
+    pub(super) fn and(mut self, other: Committed<()>) -> Self {
+        self.changes.extend(other.changes);
+        self.releasing(other.released)
     }
 
     pub(super) fn value(&self) -> &T {
@@ -95,12 +95,12 @@ impl<T> Committed<T> {
     }
 
     pub(super) fn map<U>(self, convert: impl FnOnce(T) -> U) -> Committed<U> {
-        Committed { value: convert(self.value), change: self.change, released: self.released }
+        Committed { value: convert(self.value), changes: self.changes, released: self.released }
     }
 
-    /// Encodes the change for the shared change log.
-    pub(super) fn event(&self) -> Result<Option<String>, DbError> {
-        self.change.as_ref().map(serde_json::to_string).transpose().map_err(encoding_error)
+    /// Encodes the changes for the shared change log.
+    pub(super) fn events(&self) -> Result<Vec<String>, DbError> {
+        self.changes.iter().map(|change| serde_json::to_string(change).map_err(encoding_error)).collect()
     }
 }
 
@@ -164,7 +164,7 @@ impl Store {
                     if let Some(object) = attached {
                         object.attach(sql)?;
                     }
-                    let events = Vec::from_iter(committed.event()?);
+                    let events = committed.events()?;
                     Ok::<_, E>((committed, events))
                 };
                 Box::pin(db.change(logged)).await?
@@ -175,13 +175,15 @@ impl Store {
 
     /// Announces a committed change, and deletes the blobs that it released.
     pub(super) async fn complete<T>(&self, object: Option<Arc<NewObject>>, committed: Committed<T>) -> T {
-        let Committed { value, change, released } = committed;
+        let Committed { value, changes, released } = committed;
         if let Some(object) = object {
             object.key.confirm();
             self.inner.bad_blobs.gone(object.content);
         }
-        if let Some(change) = change {
-            self.inner.announce(change);
+        if !changes.is_empty() {
+            for change in changes {
+                self.inner.announce(change);
+            }
             // After the announcement, so that the relay's events follow it.
             self.wake_relay();
         }

@@ -18,7 +18,7 @@ use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, ShareRecord, describe};
 use crate::store::outbox::{self, Change};
-use crate::store::{StoreInner, announcements, candidate_blob, notes, policies};
+use crate::store::{StoreInner, announcements, candidate_blob, notes, orders, parked, policies};
 
 impl StoreInner {
     /// Records that a read found the blob of `file` missing or damaged.
@@ -105,8 +105,10 @@ impl StoreInner {
     pub(super) fn release_blobs(&self, connection: &dyn Sql, file: &FileId) -> Result<Vec<ContentHash>, StoreError> {
         policies::remove(connection, file)?;
         announcements::remove(connection, file)?;
+        orders::remove_ties(connection, file)?;
         let mut blobs = metadata::release_blobs(connection, file)?;
         blobs.extend(candidate_blob::release(connection, file)?);
+        blobs.extend(parked::release(connection, file)?);
         self.schedule_deletion(connection, blobs)
     }
 

@@ -5,13 +5,14 @@
 
 pub(super) mod idempotency;
 mod plan;
+mod set;
 
 use grapevine_base::clock;
 use grapevine_base::names::Name;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
-use grapevine_control::wire::trial::Candidate;
+use grapevine_control::wire::trial::{Candidate, RolloutId};
 use shared::ids::{ContentHash, FileId, UserId, Version};
 use shared::wire::queue::ChangeKind;
 use shared::wire::update::FileUpdate;
@@ -20,12 +21,12 @@ use crate::blobs::error::BlobError;
 use crate::sql::Sql;
 use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
-use crate::store::commit::plan::{Plan, Step};
+use crate::store::commit::plan::{Plan, Step, Terms};
 use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
 use crate::store::readers::{self, Readers, ReadersError};
-use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, policies, rollouts};
+use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, parked, policies, rollouts};
 
 /// Where, how and why content is published.
 #[derive(Debug, Clone)]
@@ -78,6 +79,8 @@ pub enum Content {
     Upload(Box<NewContent>),
     /// The content of one of the target's retained versions.
     Version(Version),
+    /// The content of the target's upload for a set, or of its candidate.
+    Kept(ContentHash),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -117,6 +120,10 @@ pub enum CommitError {
     Takeover(Name),
     #[error("the name has changed in the meantime, so nothing was done; look at it again")]
     Changed,
+    #[error("the upload of {0} has expired or been replaced, so nothing was published; push the set again")]
+    NotKept(String),
+    #[error("only some of the names could be tried in stages, so nothing was published; push the others alone first")]
+    Uneven,
 }
 
 /// The content of a request, once its target is locked.
@@ -166,7 +173,7 @@ impl Store {
     pub async fn commit(&self, request: Request, mut content: Content) -> Result<Outcome, CommitError> {
         let object = match &mut content {
             Content::Upload(new) => self.store_object(&mut new.received).await?,
-            Content::Version(_) => None,
+            Content::Version(_) | Content::Kept(_) => None,
         };
         if let (Some(host), Some(object)) = (&self.inner.host, &object)
             && object.may_join_group(&request)
@@ -252,9 +259,20 @@ impl StoreInner {
         request: &Request,
         content: Content,
     ) -> Result<Committed<Outcome>, CommitError> {
-        let (latest, mut released) = self.lock_target(sql, request)?;
+        let (latest, released) = self.lock_target(sql, request)?;
         let source = Source::of(sql, content, latest.as_ref())?;
-        let Plan { step, readers } = self.plan(sql, request, latest.clone(), Some(source.hash()), source.upload())?;
+        let plan = self.plan(sql, request, latest.clone(), Some(source.hash()), source.upload())?;
+        Ok(self.apply(sql, request, latest, source, plan)?.releasing(released))
+    }
+
+    fn apply(
+        &self,
+        sql: &dyn Sql,
+        request: &Request,
+        latest: Option<FileRecord>,
+        source: Source,
+        Plan { step, readers }: Plan,
+    ) -> Result<Committed<Outcome>, CommitError> {
         let ends_rollout = matches!(step, Step::Create(..) | Step::Update(_) | Step::Keep(_));
         if !matches!(step, Step::Repeat(_))
             && let Some(latest) = &latest
@@ -268,7 +286,7 @@ impl StoreInner {
                 self.refresh(sql, source)?;
                 Committed::unchanged(Outcome::new(latest, Effect::Unchanged))
             }
-            Step::Stage(latest, policy) => self.stage(sql, latest, source, policy, &request.note)?,
+            Step::Stage(latest, terms) => self.stage(sql, latest, source, terms, &request.note)?,
             Step::Join(latest, rollout) => {
                 let file = source.candidate(latest, sql.now_ms()?)?;
                 self.refresh(sql, source)?;
@@ -291,9 +309,9 @@ impl StoreInner {
             }
         }
         if ends_rollout && let Some(base) = latest {
-            released.extend(self.end_rollout(sql, &base)?);
+            return Ok(committed.releasing(self.end_rollout(sql, &base)?));
         }
-        Ok(committed.releasing(released))
+        Ok(committed)
     }
 
     fn create(
@@ -324,14 +342,13 @@ impl StoreInner {
         sql: &dyn Sql,
         latest: FileRecord,
         source: Source,
-        policy: Policy,
+        Terms { policy, id, set }: Terms,
         note: &Note,
     ) -> Result<Committed<Outcome>, StoreError> {
         let now_ms = sql.now_ms()?;
         let base = latest.version;
         let file = source.candidate(latest, now_ms)?;
-        let started_ms =
-            rollouts::load(sql, &file.id)?.map_or(0, |previous| previous.candidate.rollout + 1).max(now_ms);
+        let started_ms = if id == 0 { next_rollout(sql, &file.id)? } else { id };
         let released = self.schedule_deletion(sql, candidate_blob::release(sql, &file.id)?)?;
         self.keep_content(sql, source)?;
         candidate_blob::store(sql, &file, self.key.peer())?;
@@ -343,7 +360,7 @@ impl StoreInner {
             manifest: file.manifest,
             ..FileUpdate::injected(file.id.clone(), file.version, self.tick(), self.key.peer())
         };
-        let rollout = Rollout::new(Candidate { rollout: started_ms, base, update }, policy, now_ms);
+        let rollout = Rollout { set, ..Rollout::new(Candidate { rollout: started_ms, base, update }, policy, now_ms) };
         rollouts::save(sql, &rollout)?;
         notes::add_for_rollout(sql, &rollout, note)?;
         Ok(Committed::unchanged(Outcome::new(file, Effect::Staged(Box::new(rollout)))).releasing(released))
@@ -380,6 +397,24 @@ impl StoreInner {
     }
 }
 
+fn next_rollout(sql: &dyn Sql, file: &FileId) -> Result<RolloutId, DbError> {
+    Ok(rollouts::load(sql, file)?.map_or(0, |previous| previous.candidate.rollout + 1).max(sql.now_ms()?))
+}
+
+impl NewContent {
+    /// Returns `file` with this content. It keeps its name.
+    pub(super) fn fill(&self, file: FileRecord) -> FileRecord {
+        FileRecord {
+            content_type: self.content_type.clone(),
+            size_bytes: self.received.size_bytes,
+            content: Some(self.received.hash),
+            sha256: Some(self.received.sha256),
+            manifest: Some(self.received.manifest.name),
+            ..file
+        }
+    }
+}
+
 impl Outcome {
     fn new(file: FileRecord, effect: Effect) -> Self {
         Self { file, effect, is_replayed: false }
@@ -387,13 +422,20 @@ impl Outcome {
 }
 
 impl Source {
-    fn of(sql: &dyn Sql, content: Content, latest: Option<&FileRecord>) -> Result<Self, StoreError> {
+    fn of(sql: &dyn Sql, content: Content, latest: Option<&FileRecord>) -> Result<Self, CommitError> {
         match content {
             Content::Upload(new) => Ok(Self::Upload(new)),
+            Content::Kept(hash) => {
+                let FileRecord { id, name, .. } = latest.ok_or(StoreError::NotFound)?;
+                let mut kept = [parked::load(sql, id)?, candidate_blob::load(sql, id)?].into_iter().flatten();
+                let found =
+                    kept.find(|it| it.content == Some(hash)).ok_or_else(|| CommitError::NotKept(name.clone()))?;
+                Ok(Self::Stored(Box::new(found), hash))
+            }
             Content::Version(version) => {
                 let file = &latest.ok_or(StoreError::NotFound)?.id;
                 let old = metadata::version(sql, file, version)?.ok_or(StoreError::NotFound)?;
-                let hash = old.content.ok_or(NameConflict::Pruned(version))?;
+                let hash = old.content.ok_or_else(|| StoreError::from(NameConflict::Pruned(version)))?;
                 Ok(Self::Stored(Box::new(old), hash))
             }
         }
@@ -416,14 +458,7 @@ impl Source {
     /// Returns `file` with this content. It keeps its name.
     fn fill(&self, file: FileRecord) -> FileRecord {
         match self {
-            Self::Upload(new) => FileRecord {
-                content_type: new.content_type.clone(),
-                size_bytes: new.received.size_bytes,
-                content: Some(new.received.hash),
-                sha256: Some(new.received.sha256),
-                manifest: Some(new.received.manifest.name),
-                ..file
-            },
+            Self::Upload(new) => new.fill(file),
             Self::Stored(old, _) => FileRecord {
                 content_type: old.content_type.clone(),
                 size_bytes: old.size_bytes,

@@ -75,7 +75,8 @@ impl Host {
             let renew = "UPDATE hosts SET seen_at = DEFAULT WHERE run = ?1 AND seen_in = database_incarnation()";
             if sql.execute(renew, params![run])? == 0 {
                 objects.discard_spare_keys();
-                let upsert = "INSERT INTO hosts (run, schema_version) VALUES (?1, 2)
+                // A host writes 2 if it reads layered blobs, and 3 if it also obeys standing orders, which need no migration.
+                let upsert = "INSERT INTO hosts (run, schema_version) VALUES (?1, 3)
                               ON CONFLICT (run) DO UPDATE SET seen_at = DEFAULT, seen_in = DEFAULT";
                 sql.submit(upsert, params![run])?;
             }

@@ -96,6 +96,9 @@ impl Store {
         }
         loop {
             sleep(SCAN_INTERVAL).await;
+            if let Err(error) = self.expire_parked().await {
+                warn!(error = &error as &dyn std::error::Error, "failed to delete the uploads of unfinished sets");
+            }
             self.scan_blobs().await;
         }
     }

@@ -3,7 +3,8 @@
 use grapevine_base::clock;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
-use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::rollout::{Rollout, State};
+use grapevine_control::wire::trial::RolloutId;
 use rusqlite::params;
 use shared::ids::FileId;
 use shared::wire::labels::Labels;
@@ -22,6 +23,8 @@ pub struct Release {
     pub readers: Option<Labels>,
     /// The open or aborted rollout on top of the latest version.
     pub rollout: Option<Rollout>,
+    /// The rollout that has published the latest version.
+    pub promoted: Option<RolloutId>,
     /// The note of `rollout`, or else of the latest version.
     pub note: Note,
 }
@@ -70,11 +73,13 @@ impl Store {
 
 pub(super) fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbError> {
     let rollout = rollouts::load(sql, &latest.id)?;
+    let promoted =
+        rollout.as_ref().filter(|it| it.state == State::Promoted(latest.version)).map(|it| it.candidate.rollout);
     let rollout = rollout.filter(|rollout| rollout.candidate.base == latest.version && rollout.keeps_candidate());
     let note = match &rollout {
         Some(rollout) => notes::of_rollout(sql, rollout)?,
         None => notes::of_version(sql, &latest.id, latest.version)?,
     };
     let readers = readers::of_file(sql, &latest.id)?;
-    Ok(Release { policy: policies::load(sql, &latest.id)?, readers, latest, rollout, note })
+    Ok(Release { policy: policies::load(sql, &latest.id)?, readers, latest, rollout, promoted, note })
 }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use grapevine_control::rollout::gate::{Coordination, Ledger};
+use grapevine_control::rollout::gate::{Coordination, Ledger, end_stale_rollouts};
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
+use grapevine_control::wire::set::Tie;
 use rusqlite::params;
 use shared::ids::FileId;
 use tokio::sync::broadcast;
@@ -15,7 +16,7 @@ use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
-use crate::store::{Store, StoreInner, candidate_blob, notes, turns};
+use crate::store::{Store, StoreInner, candidate_blob, notes, orders, turns};
 
 /// Key in `meta` for the [`Pulse`].
 const PULSE: &str = "rollout_pulse";
@@ -70,15 +71,21 @@ impl Store {
         Ok(self.db.write(renew).await?)
     }
 
-    /// Changes one file's rollout and slots, given the database's time, and returns the result.
+    /// Changes the rollout and slots of a file, and of the other members of its set, given the database's time, and returns the result.
     #[doc(hidden)] // internal
     pub async fn coordinate(
         &self,
         file: FileId,
-        change: impl FnOnce(&mut Coordination, u64) + Send + 'static,
+        change: impl Fn(&mut Coordination, u64) + Send + 'static,
     ) -> Result<Coordination, StoreError> {
         let key = file.clone();
-        let change = move |ledger: &mut Ledger, now_ms| change(ledger.entry(key).or_default(), now_ms);
+        let change = move |ledger: &mut Ledger, now_ms| {
+            let rollout = ledger.get(&key).and_then(|it| it.rollout.as_ref()).filter(|it| it.keeps_candidate());
+            let members = rollout.into_iter().flat_map(|it| &it.set).map(|member| member.file.clone());
+            for file in members.chain([key]).collect::<BTreeSet<_>>() {
+                change(ledger.entry(file).or_default(), now_ms);
+            }
+        };
         let (mut ledger, ()) = self.change_ledger([file.clone()].into(), change).await?;
         Ok(ledger.remove(&file).unwrap_or_default())
     }
@@ -94,12 +101,8 @@ impl Store {
         let stepped = self.change(None, move |inner, sql| {
             let before = lock_ledger(sql, files)?;
             let mut after = before.clone();
-            after.values_mut().for_each(Coordination::end_stale_rollout);
+            end_stale_rollouts(&mut after);
             let result = change(&mut after, sql.now_ms()?);
-
-            // A transaction publishes one version. The others pass again at the next step.
-            let passed = after.values_mut().filter_map(|it| it.rollout.as_mut()).filter(|it| it.state == State::Passed);
-            passed.skip(1).for_each(|rollout| rollout.state = State::Running);
 
             let mut committed = Committed::unchanged(());
             let mut changes = Vec::new();
@@ -111,10 +114,13 @@ impl Store {
                 if *rollout != before {
                     let note = (rollout.state != before.state).then(|| notes::of_rollout(sql, rollout)).transpose()?;
                     let latest = metadata::latest(sql, file)?;
-                    committed = committed.and(inner.update_rollout(sql, rollout, before.is_open(), latest)?);
+                    committed = committed.and(inner.update_rollout(sql, rollout, &before, latest)?);
                     changes.extend(note.map(|note| (rollout.clone(), note)));
                 }
             }
+            // The first member speaks for its set.
+            changes.retain(|(rollout, _)| !rollout.is_follower());
+            changes.iter().try_for_each(|(rollout, _)| orders::add_set(sql, &promoted_set(&after, rollout)))?;
             Ok::<_, StoreError>(committed.map(|()| (after, result, changes)))
         });
 
@@ -158,7 +164,7 @@ impl StoreInner {
         &self,
         sql: &dyn Sql,
         rollout: &mut Rollout,
-        was_open: bool,
+        before: &Rollout,
         latest: Option<FileRecord>,
     ) -> Result<Committed<()>, StoreError> {
         let file = rollout.candidate.update.file.clone();
@@ -172,10 +178,10 @@ impl StoreInner {
             let promoted = self.append_version(sql, base, content)?;
             committed = promoted.map(|promoted| rollout.state = State::Promoted(promoted.version));
         }
-        if was_open && !rollout.is_open() {
+        if before.is_open() && !rollout.is_open() {
             notes::end_rollout(sql, rollout)?;
         }
-        if was_open && !rollout.keeps_candidate() {
+        if before.keeps_candidate() && !rollout.keeps_candidate() {
             committed = committed.releasing(self.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);
         }
         if is_deleted {
@@ -187,16 +193,29 @@ impl StoreInner {
     }
 }
 
+/// Returns the versions that the members of a rollout's set have become, if they have.
+fn promoted_set(ledger: &Ledger, rollout: &Rollout) -> Vec<Tie> {
+    let promoted = |member: &Tie| match (&rollout.state, &ledger.get(&member.file)?.rollout.as_ref()?.state) {
+        (State::Promoted(_), &State::Promoted(version)) => Some(Tie { version, ..member.clone() }),
+        _ => None,
+    };
+    rollout.set.iter().filter_map(promoted).collect()
+}
+
 fn lock_ledger(sql: &dyn Sql, mut files: BTreeSet<FileId>) -> Result<Ledger, DbError> {
     // Two hosts must not give the same slot to different machines.
     sql.lock(format_args!("turns"))?;
     files.extend(turns::load_all(sql)?.into_iter().filter(|(_, it)| !it.slots.is_empty()).map(|(file, _)| file));
-    files.iter().try_for_each(|file| metadata::lock_file(sql, file))?;
 
     let mut ledger = Ledger::new();
-    for file in &files {
-        let latest = metadata::file_states(sql, std::iter::once(file))?.into_iter().next().map(|(_, it)| it.version);
-        ledger.insert(file.clone(), Coordination { rollout: load(sql, file)?, turns: turns::load(sql, file)?, latest });
+    while let Some(file) = files.pop_first() {
+        metadata::lock_file(sql, &file)?;
+        let latest = metadata::file_states(sql, std::iter::once(&file))?.into_iter().next().map(|(_, it)| it.version);
+        let rollout = load(sql, &file)?;
+
+        let members = rollout.iter().filter(|it| it.keeps_candidate()).flat_map(|it| &it.set).map(|it| &it.file);
+        files.extend(members.filter(|member| **member != file && !ledger.contains_key(*member)).cloned());
+        ledger.insert(file.clone(), Coordination { rollout, turns: turns::load(sql, &file)?, latest });
     }
     Ok(ledger)
 }

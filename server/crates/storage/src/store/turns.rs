@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use grapevine_control::rollout::gate::Ledger;
+use grapevine_control::wire::order::StandingOrders;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use rusqlite::params;
@@ -11,7 +12,7 @@ use shared::ids::{FileId, PeerId};
 use crate::sql::{Row, Sql, encoding_error};
 use crate::sqlite::DbError;
 use crate::store::error::StoreError;
-use crate::store::{Store, policies};
+use crate::store::{Store, orders, policies};
 
 /// All that the next step of the rollouts and turns depends on.
 #[derive(Debug, Default)]
@@ -23,6 +24,7 @@ pub struct Agenda {
     pub unsettled: BTreeMap<FileId, bool>,
     pub holds: Vec<(PeerId, Hold)>,
     pub records: BTreeMap<FileId, PolicyRecord>,
+    pub orders: StandingOrders,
     pub now_ms: u64,
 }
 
@@ -50,6 +52,7 @@ impl Store {
                 holds,
                 policies: policies.into_iter().collect(),
                 records: policies::records(sql)?,
+                orders: orders::load_all(sql)?,
                 now_ms: sql.now_ms()?,
             })
         };

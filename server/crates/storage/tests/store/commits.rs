@@ -32,11 +32,11 @@ pub(crate) async fn upload(store: &Store, request: Request, name: &str, bytes: &
     store.commit(request, new_content(store, name, bytes).await.into()).await
 }
 
-async fn set_policy(store: &Store, file: &FileRecord) {
+pub(crate) async fn set_policy(store: &Store, file: &FileRecord) {
     store.set_policy(file.id.clone(), user("alice"), Some(Policy::default())).await.unwrap();
 }
 
-async fn state(store: &Store, file: &FileRecord) -> State {
+pub(crate) async fn state(store: &Store, file: &FileRecord) -> State {
     store.staged_rollout(file.id.clone()).await.unwrap().unwrap().state
 }
 

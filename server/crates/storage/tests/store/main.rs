@@ -4,6 +4,7 @@
 mod backend;
 mod commits;
 mod names;
+mod sets;
 mod shared_backend;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +59,8 @@ async fn check_contract<P: Backend>() {
     commits::every_target_gets_its_note_and_readers(&P::new()).await;
     commits::every_target_obeys_the_policy(&P::new()).await;
     commits::retry_needs_its_candidate_and_a_policy(&P::new()).await;
+    sets::set_is_published_whole_or_not_at_all(&P::new()).await;
+    sets::members_share_one_rollout(&P::new()).await;
     commits::name_with_a_policy_keeps_its_file(&P::new()).await;
     commits::key_replays_every_outcome(&P::new()).await;
     commits::check_agrees_with_the_commit(&P::new()).await;

@@ -34,6 +34,8 @@ pub(super) struct Pool<'a> {
     stuck: BTreeMap<PeerId, (WaitReason, Option<Zone>)>,
     /// Those in `busy` that are changing this name.
     changing: BTreeSet<PeerId>,
+    /// Those in `busy` that an operator has drained.
+    drained: BTreeSet<PeerId>,
     /// The answer while the pool is full.
     refusal: OnceCell<Arc<Wait>>,
 }
@@ -54,6 +56,7 @@ impl<'a> Pools<'a> {
                 busy: BTreeMap::new(),
                 stuck: BTreeMap::new(),
                 changing: BTreeSet::new(),
+                drained: BTreeSet::new(),
                 refusal: OnceCell::new(),
             };
             self.slots.iter().for_each(|slot| pool.count(self.view, slot));
@@ -97,7 +100,13 @@ impl Pool<'_> {
             Some(seen) => seen.report.services.iter().any(has_failed).then_some(WaitReason::Failed),
             None => Some(WaitReason::Offline),
         };
-        if let Some(reason) = reason {
+        // A reboot is no failure, so `max-failures` must not let the next machine follow.
+        let is_changing =
+            |it: &ServiceReport| it.names.iter().any(|it| it.is_changing && slot.group.contains(&it.name));
+        if seen.is_some_and(|seen| seen.is_draining && !seen.report.services.iter().any(is_changing)) {
+            self.busy.insert(slot.machine, slot.zone.clone());
+            self.drained.insert(slot.machine);
+        } else if let Some(reason) = reason {
             self.stuck.insert(slot.machine, (reason, slot.zone.clone()));
         } else {
             self.busy.insert(slot.machine, slot.zone.clone());
@@ -127,7 +136,8 @@ impl Pool<'_> {
             return Err(self.explain(view, true));
         }
         let elsewhere = self.busy.iter().find(|(other, zone)| *other != id && **zone != seen.zone);
-        elsewhere.map_or(Ok(()), |(other, _)| Err(view.wait(WaitReason::Zone, [other])))
+        let reason = |other| if self.drained.contains(other) { WaitReason::Drained } else { WaitReason::Zone };
+        elsewhere.map_or(Ok(()), |(other, _)| Err(view.wait(reason(other), [other])))
     }
 
     /// Checks that no other machine is changing the name. Those that already are must not wait for each other.
@@ -143,6 +153,7 @@ impl Pool<'_> {
             Some(worst) if is_stuck => {
                 view.wait(worst, self.stuck.iter().filter(|(_, it)| it.0 == worst).map(|(id, _)| id))
             }
+            Some(_) | None if self.drained.len() == self.busy.len() => view.wait(WaitReason::Drained, &self.drained),
             Some(_) | None => view.wait(WaitReason::Limit, self.busy.keys()),
         }
     }

@@ -109,6 +109,18 @@ fn is_returned(
     }
 }
 
+/// Returns a slot for each drained service that has none, because it was down or has been held in the meantime.
+pub(super) fn of_drained(view: &View, now_ms: u64) -> impl Iterator<Item = Slot> {
+    let lacks_slot = |it: &&ServiceReport| {
+        let has_started = it.names.iter().any(|it| it.live.is_some() && !view.configurations.contains(&it.name));
+        it.maintenance.is_active() && it.slot.is_none() && has_started
+    };
+    view.machines.iter().filter(|(_, seen)| seen.is_draining).flat_map(move |(id, seen)| {
+        let services = seen.report.services.iter().filter(lacks_slot);
+        services.map(move |service| new(*id, seen, service, Purpose::Unknown, service.group(), now_ms))
+    })
+}
+
 /// Returns the requests and slots that the ledger knows.
 pub(super) fn numbers(ledger: &Ledger) -> BTreeSet<(PeerId, u64)> {
     let number = |slot: &Slot| match slot.purpose {

@@ -133,6 +133,9 @@ impl Witness<'_> {
     /// Machines can have different paths or owners, or leave different candidates, so those do not matter.
     fn has_made(&self, change: Change) -> bool {
         self.name.unsettled().is_some_and(|made| {
+            if matches!(change.cause, Cause::Order(_)) {
+                return made.cause == change.cause;
+            }
             made.version == change.version && discriminant(&made.cause) == discriminant(&change.cause)
         })
     }
@@ -156,6 +159,7 @@ impl Witness<'_> {
             && self.condition != Condition::Passing
             && !self.is_busy()
             && self.seen.contact != Contact::Stopped
+            && !self.seen.is_draining
     }
 
     /// Returns whether it is changing the name, and has no result yet.
@@ -164,9 +168,15 @@ impl Witness<'_> {
     }
 
     fn has_yet_to_try(&self, change: Change) -> bool {
-        let is_behind = change.cause == Cause::Version && self.course != Course::Tried;
+        let is_behind = match change.cause {
+            Cause::Version => self.course != Course::Tried,
+            Cause::Order(counter) => self.name.restarted.is_some_and(|restarted| restarted < counter),
+            Cause::Settings | Cause::Repair | Cause::Undo(_) | Cause::Restart | Cause::Removal | Cause::Drain => false,
+        };
         let wants = self.name.wants.is_some_and(|it| it.version == change.version && it.cause == change.cause);
-        self.seen.contact == Contact::Online && (is_behind || wants || (self.is_busy() && self.has_made(change)))
+        self.seen.contact == Contact::Online
+            && !self.seen.is_draining
+            && (is_behind || wants || (self.is_busy() && self.has_made(change)))
     }
 
     fn goes_first(&self, change: Change) -> bool {

@@ -4,8 +4,10 @@ use shared::hybrid_clock::Stamp;
 use shared::wire::update::FileUpdate;
 
 use super::*;
+use crate::rollout::coordinator::Course;
 use crate::wire::deploy_report::{DeploymentReport, Health};
 use crate::wire::policy::{Policy, Stage};
+use crate::wire::rollout::TrialState;
 use crate::wire::service::{Membership, Presence};
 use crate::wire::slot::{Made, Slot};
 use crate::wire::trial::{Candidate, Progress};
@@ -84,6 +86,7 @@ impl Fleet {
                 view.observations.entry(file(it)).or_default().online.insert(id(machine), observation.clone());
             }
             let seen = Seen {
+                is_draining: false,
                 name,
                 zone: None,
                 contact: Contact::Online,

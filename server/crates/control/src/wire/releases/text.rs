@@ -1,21 +1,33 @@
 //! Notes and differences as text that is safe to show, for terminals and the dashboard alike.
 
-use shared::format::{bytes, counted, printable};
+use shared::format::{bytes, counted, listed, printable};
 use shared::wire::names::{EntryKind, EntryOut};
 
 use crate::wire::releases::{ChangeOut, DiffOut, Note, Origin};
 
 impl Note {
-    /// Returns the first line of the message, after the mark of a rollback or promotion.
+    /// Returns the first line of the message, after the marks of a rollback or promotion and of a set.
     pub fn subject(&self) -> String {
+        let companions: Vec<_> = self.with.iter().map(|it| format!("{} v{}", it.name, it.version)).collect();
+        self.subject_with(&companions)
+    }
+
+    /// Leaves out the versions of a set, because later pushes take the numbers of aborted candidates.
+    pub fn subject_of_aborted(&self) -> String {
+        let companions: Vec<_> = self.with.iter().map(|it| it.name.clone()).collect();
+        self.subject_with(&companions)
+    }
+
+    fn subject_with(&self, companions: &[String]) -> String {
         let mark = self.origin.as_ref().map(|origin| match origin {
             Origin::Rollback { version } => format!("(rollback to v{version})"),
             Origin::Promotion { name, version } => format!("(promoted from {name} v{version})"),
         });
+        let set = (!companions.is_empty()).then(|| format!("(with {})", listed(companions)));
         // Quotes keep a message from passing for a mark.
         let quote = |line: &str| if line.starts_with('(') { format!("\"{line}\"") } else { line.to_owned() };
         let line = self.message.as_ref().and_then(|message| message.lines().next()).map(quote);
-        printable(&[mark, line].into_iter().flatten().collect::<Vec<_>>().join(" "))
+        printable(&[mark, set, line].into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
 }
 

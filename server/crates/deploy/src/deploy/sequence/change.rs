@@ -38,6 +38,10 @@ fn of(id: Id) -> impl Fn(String) -> Stop {
 
 impl<H: Host> Sequence<H> {
     pub(super) async fn change(&mut self, permit: Permit, mut moves: Vec<Move>) {
+        if let [Move { duty: Some(Duty::Drain), .. }] = *moves {
+            return self.begin_maintenance(permit).await;
+        }
+
         self.sort_by_after(&mut moves, |it| it.id);
         self.checks.iter_mut().for_each(Check::restart);
         let before: Vec<_> = self.members.iter().map(|member| member.activity).collect();
@@ -207,6 +211,7 @@ impl<H: Host> Sequence<H> {
     async fn save_intent(&mut self, moves: &[Move]) -> Result<(), Stop> {
         let before: Vec<_> = self.members.iter().map(|member| (member.state.clone(), member.leaving)).collect();
         let is_paced = self.is_paced();
+        self.drop_tied_bases(moves);
         for &part @ Move { id, duty } in moves {
             let trial = if duty.is_none() { self.trial_of(id) } else { None };
             if trial.is_none() {
@@ -222,9 +227,11 @@ impl<H: Host> Sequence<H> {
                     let linked = self[id].linked().cloned();
                     self[id].retreat(linked).await;
                 }
-                Some(Duty::Reload | Duty::Stop) => self[id].repeat(),
+                Some(Duty::Reload | Duty::Stop | Duty::Drain) => self[id].repeat(),
             }
+            self[id].note_restart();
         }
+        moves.iter().filter(|it| it.duty.is_none()).for_each(|it| self.note_partners(it.id));
 
         if let Err(message) = self.save().await
             && let Some(new) = moves.iter().find(|it| it.duty.is_none())
@@ -259,6 +266,7 @@ impl<H: Host> Sequence<H> {
     async fn swap_all(&mut self, moves: &[Move], late: &[Id]) -> Result<(), Stop> {
         for &Move { id, duty } in moves {
             if late.contains(&id) {
+                self.publish();
                 match self.check(id).await {
                     // Each further attempt would drain the machine again.
                     Err(Stop::Failed(_, message)) if self.has_started(id) => {
@@ -269,8 +277,11 @@ impl<H: Host> Sequence<H> {
                 }
                 self[id].seal().await.map_err(of(id))?;
             }
+
+            let leaves_live = self[id].is_linked_to_live();
             self[id].swap(duty.is_some()).await.map_err(of(id))?;
             if duty.is_none() {
+                self[id].state.replaced.take_if(|_| leaves_live);
                 self.begin_trial(id);
             }
         }
@@ -360,7 +371,8 @@ impl<H: Host> Sequence<H> {
             (None, _) => return self.describe_version(id),
             (Some(Duty::Revert | Duty::Withdraw), Some(trial)) => (member.base(), Cause::Undo(trial.rollout)),
             (Some(Duty::Revert | Duty::Withdraw), None) => (member.base(), Cause::Restart),
-            (Some(Duty::Reload), _) => (member.current(), Cause::Restart),
+            (Some(Duty::Reload), _) => (member.current(), member.due_restart().map_or(Cause::Restart, Cause::Order)),
+            (Some(Duty::Drain), _) => (None, Cause::Drain),
             (Some(Duty::Stop), _) => (None, Cause::Removal),
         };
         // A first start continues the change that has linked the release, unless the name has moved on.
@@ -372,6 +384,10 @@ impl<H: Host> Sequence<H> {
 }
 
 impl<H: Host> Member<H> {
+    fn is_linked_to_live(&self) -> bool {
+        self.linked().is_some_and(|it| self.is_live(it))
+    }
+
     /// Lets the prepared release supply the shared paths that nothing else has, in place of one that it replaces.
     async fn seal(&self) -> Result<(), String> {
         if let Some(replaced) = self.linked().filter(|it| !self.is_live(it)) {
@@ -387,13 +403,15 @@ impl<H: Host> Member<H> {
         let Some(Prepared { release, .. }) = self.prepared.clone() else { return };
         let left = self.linked().filter(|it| !self.is_live(it)).cloned();
         let has_run = self.has_run();
+        let is_on_live = self.is_linked_to_live();
         self.participation.has_left |= trial.is_none() && self.is_on_own_candidate();
         self.leaving = None;
 
         let state = &mut self.state;
         state.releases.previous.take_if(|previous| previous.dir == release.dir);
         if has_run {
-            state.replaced = left;
+            // A late check may still prevent the swap. Until then, the workers to protect are those that the live release replaced.
+            state.replaced = left.or(state.replaced.take().filter(|_| is_on_live));
         } else if trial.is_none() {
             state.releases.previous = left.or(state.releases.previous.take());
         }
@@ -425,6 +443,7 @@ impl<H: Host> Member<H> {
         self.state.must_reload = base.is_some();
         self.state.releases = DeploymentState { live: self.state.releases.live.take(), previous: left, pending: base };
         self.state.trial = None;
+        self.state.partners.clear();
         self.state.restarts = 0;
         self.leaving = None;
         self.pursuit.inspection_ms = 0;

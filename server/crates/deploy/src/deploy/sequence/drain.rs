@@ -66,7 +66,7 @@ impl<H: Host> Sequence<H> {
     }
 
     pub(super) fn warn_if_drained(&self) {
-        if self.is_drained() && self[Id(0)].seen.is_stopping {
+        if self.is_drained() && !self.state.maintenance.is_active() && self[Id(0)].seen.is_stopping {
             warn!("[Deploy] {} stays drained, because its health check has not passed", self[Id(0)].target.name());
         }
     }

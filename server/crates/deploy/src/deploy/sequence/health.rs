@@ -126,6 +126,15 @@ impl Check {
         self.latest_ms = None;
     }
 
+    /// Like [`Self::restart`], but earlier runs no longer count either.
+    pub(super) fn forget(&mut self) {
+        self.restart();
+        self.health = Health::Unknown;
+        self.found = Found::Nothing;
+        self.unanswered_since_ms = None;
+        self.down_ms = None;
+    }
+
     /// Makes an earlier pass stop counting.
     pub(super) fn doubt(&mut self) {
         self.health = self.health.clone().max(Health::Unknown);
@@ -159,7 +168,9 @@ impl<H: Host> Sequence<H> {
         let is_early = !self.members.iter().any(Member::is_active)
             && (self.state != ServiceState::default() || (self.may_be_new() && self.is_paced()));
         self.checks.iter().enumerate().filter_map(move |(index, Check { members, .. })| {
-            let can_run = if is_early {
+            let can_run = if self.state.maintenance.is_active() {
+                false
+            } else if is_early {
                 members.iter().all(|id| self[*id].workplace().is_some())
             } else {
                 members.iter().any(|id| self[*id].is_active())
@@ -280,7 +291,8 @@ impl<H: Host> Sequence<H> {
     /// Lets the checks without a command pass, and doubts those that are overdue.
     pub(super) fn review_checks(&mut self) {
         // No result will come, as when something else has taken the symlink's place.
-        if (self.is_starting || self.state.slot.is_some()) && self.running_checks().next().is_none() {
+        let awaits_result = (self.is_starting || self.state.slot.is_some()) && !self.state.maintenance.is_active();
+        if awaits_result && self.running_checks().next().is_none() {
             self.give_up();
         }
 

@@ -232,6 +232,8 @@ pub struct Report {
     /// Whether the symlink has moved, and the reload has yet to finish.
     pub is_reloading: bool,
     pub is_drained: bool,
+    /// Whether an operator's drain keeps it from changing.
+    pub is_in_maintenance: bool,
     /// Whether the peer exits once it is up to date, and so takes no part in rollouts.
     pub is_one_run: bool,
     pub fit: Fit,

@@ -1,6 +1,7 @@
 //! Compares a service with what is wanted, and returns its next step or the reason to wait. A pure function.
 
 use grapevine_control::wire::deploy_state::{Phase, ServiceState};
+use grapevine_control::wire::slot::Maintenance;
 
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,8 @@ pub(super) struct Situation {
     /// Whether the service is back, and every soak has ended.
     pub(super) is_over: bool,
     pub(super) answer: Answer,
+    /// Whether the pause after a failure of an operator's drain is over.
+    pub(super) may_drain: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -39,6 +42,15 @@ pub(super) struct Name {
     pub(super) is_table: bool,
     /// Whether it must unpack a candidate in order to get a trial.
     pub(super) has_new_offer: bool,
+    pub(super) partners: Vec<Partner>,
+}
+
+/// A name whose release this one's has entered with. If that goes back, so does this one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Partner {
+    pub(super) id: Id,
+    /// Whether both are candidates of one rollout, so that not even a later release will do.
+    pub(super) is_exact: bool,
 }
 
 /// A new release.
@@ -50,6 +62,10 @@ pub(super) struct Want {
     pub(super) has_failed: bool,
     /// The names that it waits for, unless they change with it.
     pub(super) after: Vec<Id>,
+    /// The names that must not go back, because it is tied to their current releases.
+    pub(super) beside: Vec<Id>,
+    /// Whether a server has yet to say if it is part of a set. It may ask for a slot meanwhile.
+    pub(super) awaits_ties: bool,
     pub(super) unpacking: Unpacking,
 }
 
@@ -84,6 +100,8 @@ pub(super) enum Duty {
     /// Link its release again, and make the service read it.
     Reload,
     Stop,
+    /// Begin the whole service's maintenance.
+    Drain,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -163,6 +181,8 @@ pub(super) enum Next {
     Change(Permit, Vec<Move>),
     /// Refuse a trial without a slot, because the service is in use again.
     Decline(Id),
+    /// Run `drain` for an operator.
+    Drain,
     Undrain,
     /// The service is back.
     Resume,
@@ -182,13 +202,29 @@ pub(super) enum Wait {
 }
 
 pub(super) fn plan(situation: &Situation) -> Next {
-    let change = situation
+    match (situation.state.maintenance, situation.mode) {
+        (Maintenance::None | Maintenance::Ending, _) => {}
+        (_, Mode::Ending) => return Next::End,
+        (Maintenance::Draining, _) if situation.may_drain => return Next::Drain,
+        (Maintenance::Draining | Maintenance::Drained, _) => return Next::Wait(Wait::Held),
+    }
+
+    let mut certain = situation.clone();
+    for name in &mut certain.names {
+        name.want.take_if(|want| want.awaits_ties);
+    }
+    let change = certain
         .permitted()
         .map(|(permit, moves)| situation.unpack(&moves, Unpacking::Done).unwrap_or(Next::Change(permit, moves)));
     change.or_else(|| situation.come_back()).unwrap_or_else(|| situation.look_ahead())
 }
 
 impl Name {
+    /// Returns whether its duty ends the service's work, and so is a change by itself.
+    fn acts_alone(&self) -> bool {
+        matches!(self.duty, Some(Duty::Stop | Duty::Drain))
+    }
+
     fn comes_from(&self, origin: Origin) -> bool {
         self.want.as_ref().is_some_and(|want| want.origin == origin)
     }
@@ -242,7 +278,7 @@ impl Situation {
             Mode::Running => {}
             Mode::InDoubt if exemption.is_some() => {}
             Mode::InDoubt => {
-                let duties = self.moves(&|it| is_own(it) && it.duty != Some(Duty::Stop), &|_, _| false);
+                let duties = self.moves(&|it| is_own(it) && !it.acts_alone(), &|_, _| false);
                 return (!duties.is_empty()).then_some((Permit::Unfinished, duties));
             }
             Mode::Ending if is_unfinished => return attempt(Permit::Unfinished, &|it| it.duty == Some(Duty::Revert)),
@@ -257,21 +293,32 @@ impl Situation {
         let is_free = |name: &Name| is_own(name) || (exemption.is_some() && self.may_change(name));
         let is_trial = |name: &Name| name.comes_from(Origin::Trial) && self.may_change(name);
         if self.names.iter().any(is_trial) {
-            return attempt(Permit::Trial, &|name| is_trial(name) || is_free(name));
+            let needed = self.needed_by(&is_trial);
+            return attempt(Permit::Trial, &|name| is_free(name) || needed.iter().any(|it| std::ptr::eq(*it, name)));
         }
         let permit = if is_unfinished { Permit::Unfinished } else { exemption.unwrap_or(Permit::Unfinished) };
         attempt(permit, &is_free).or_else(|| self.granted())
     }
 
+    /// Returns the names in `scope`, and all that their new releases wait for.
+    fn needed_by(&self, scope: &dyn Fn(&Name) -> bool) -> Vec<&Name> {
+        let (mut needed, mut others): (Vec<_>, Vec<_>) = self.names().partition(|(_, name)| scope(name));
+        let waits_for = |name: &Name, id: &Id| name.want.as_ref().is_some_and(|want| want.after.contains(id));
+        while let Some(next) = others.iter().position(|(id, _)| needed.iter().any(|(_, name)| waits_for(name, id))) {
+            needed.push(others.remove(next));
+        }
+        needed.into_iter().map(|(_, name)| name).collect()
+    }
+
     /// A grant counts only while the service still wants what it asked for.
     fn granted(&self) -> Option<(Permit, Vec<Move>)> {
         let Answer::Granted { asked, names, permit } = &self.answer else { return None };
-        let is_removal = asked.iter().any(|it| it.duty == Some(Duty::Stop));
+        let is_alone = self.names.iter().any(Name::acts_alone);
         let part = |(id, name): (Id, &Name)| {
             let granted = asked.iter().copied().find(|it| it.id == id && names.contains(&id));
-            granted.or((name.joins_any_change() && !is_removal).then_some(Move { id, duty: name.duty }))
+            granted.or((name.joins_any_change() && !is_alone).then_some(Move { id, duty: name.duty }))
         };
-        (*asked == self.request()).then(|| (*permit, self.names().filter_map(part).collect()))
+        (*asked == self.request()).then(|| (*permit, self.with_partners(self.names().filter_map(part).collect())))
     }
 
     fn request(&self) -> Vec<Move> {
@@ -283,7 +330,7 @@ impl Situation {
     /// That leaves out the versions that have failed. If nothing else is new, it tries once with them, because they may have
     /// failed only for lack of each other. A table then gets one attempt alone, as it would without a shared command.
     fn revision(&self, scope: &dyn Fn(&Name) -> bool) -> Vec<Move> {
-        if let Some((id, name)) = self.names().find(|(_, name)| name.duty == Some(Duty::Stop) && scope(name)) {
+        if let Some((id, name)) = self.names().find(|(_, name)| name.acts_alone() && scope(name)) {
             return vec![Move { id, duty: name.duty }];
         }
 
@@ -306,24 +353,45 @@ impl Situation {
             self.names().filter(|(_, name)| scope(name)).filter_map(|(id, name)| Some((id, name.want.as_ref()?)));
         let mut taken: Vec<_> =
             wants.filter(|(id, want)| want.origin != Origin::Early && is_chosen(*id, want)).collect();
-        let has = |taken: &[(Id, &Want)], id: Id| taken.iter().any(|(other, _)| *other == id);
-        while let Some(lacking) = taken.iter().position(|(_, want)| want.after.iter().any(|id| !has(&taken, *id))) {
+        let has_duty = |name: &Name| name.duty.is_some() && scope(name);
+
+        while !taken.is_empty() || self.names.iter().any(has_duty) {
+            let is_taken = |id: Id| taken.iter().any(|(other, _)| *other == id);
+            let changing = self.names().filter(|(id, name)| is_taken(*id) || has_duty(name) || name.joins_any_change());
+            let moves = changing.map(|(id, name)| Move { id, duty: if is_taken(id) { None } else { name.duty } });
+            let moves = self.with_partners(moves.collect());
+
+            let lacks_any = |want: &Want| {
+                want.after.iter().any(|id| !is_taken(*id)) || want.beside.iter().any(|id| goes_back(&moves, *id))
+            };
+            let Some(lacking) = taken.iter().position(|(_, want)| lacks_any(want)) else { return moves };
             taken.remove(lacking);
         }
+        Vec::new()
+    }
 
-        let has_duty = |name: &Name| name.duty.is_some() && scope(name);
-        if taken.is_empty() && !self.names.iter().any(has_duty) {
-            return Vec::new();
+    /// Adds the withdrawal of every release that `moves` would leave as half of a set.
+    fn with_partners(&self, mut moves: Vec<Move>) -> Vec<Move> {
+        loop {
+            let leaves = |id: Id| goes_back(&moves, id) || moves.contains(&Move { id, duty: None });
+            let loses = |name: &Name, Partner { id, is_exact }| {
+                goes_back(&moves, id) || (leaves(id) && (is_exact || name.duty == Some(Duty::Withdraw)))
+            };
+            let stranded =
+                self.names().find(|(id, name)| name.partners.iter().any(|it| loses(name, *it)) && !leaves(*id));
+            let Some((id, _)) = stranded else { return moves };
+
+            moves.retain(|it| it.id != id);
+            moves.push(Move { id, duty: Some(Duty::Withdraw) });
+            moves.sort_by_key(|it| it.id.0);
         }
-        let moved = self.names().filter(|(id, name)| has(&taken, *id) || has_duty(name) || name.joins_any_change());
-        moved.map(|(id, name)| Move { id, duty: if has(&taken, id) { None } else { name.duty } }).collect()
     }
 
     fn is_rejected(&self, moves: &[Move]) -> bool {
         let identity = |(id, name): (Id, &Name)| match moves.iter().find(|it| it.id == id).map(|it| it.duty) {
             Some(None) => name.want.as_ref().map_or(0, |want| want.identity),
             Some(Some(Duty::Revert | Duty::Withdraw)) => name.base,
-            Some(Some(Duty::Reload | Duty::Stop)) | None => name.current,
+            Some(Some(Duty::Reload | Duty::Stop | Duty::Drain)) | None => name.current,
         };
         let digest = self.names().map(identity).fold(0, u64::wrapping_add);
         self.names.iter().any(|name| name.rejected.contains(&digest))
@@ -367,4 +435,8 @@ impl Situation {
         let wait = if self.answer == Answer::Silence { Wait::Server } else { Wait::Slot };
         self.unpack(&moves, Unpacking::Displaced).unwrap_or(Next::Wait(wait(moves)))
     }
+}
+
+fn goes_back(moves: &[Move], id: Id) -> bool {
+    moves.iter().any(|it| it.id == id && matches!(it.duty, Some(Duty::Revert | Duty::Withdraw)))
 }

@@ -73,6 +73,8 @@ impl<H: Host> Sequence<H> {
                 is_changing: self.is_changing(id),
                 made: if member.is_active() { member.state.made } else { None },
                 rejected: member.halting_version(),
+                restarted: member.restarted(),
+                inquires: self.inquiry(id),
             }
         };
         // After a restart, the machine would continue in a slot that is still on its disk.
@@ -86,6 +88,9 @@ impl<H: Host> Sequence<H> {
             slot: self.state.slot.or(saved).map(|slot| slot.number),
             request: self.request.as_ref().map(|_| self.number),
             is_retry: self.ids().any(|id| self.asked(id).is_some() && has_failed(id)),
+            drain: self.drain_mark(),
+            maintenance: self.state.maintenance,
+            drain_failure: self.draining.problem.as_deref().map(|message| headline(message).to_owned()),
             outage: match self.state.slot {
                 Some(slot) => slot.has_failed.then_some(Outage::Failed),
                 None if saved.is_some() => Some(Outage::Failed),
@@ -105,12 +110,15 @@ impl<H: Host> Sequence<H> {
         {
             trial.progress = Progress::Trying { attempt };
         }
+        let awaits_partner = !self.is_changing(id) && !self.partners(id).is_empty();
         let is_soaking = member.unproven().is_some()
+            && !awaits_partner
             && !member.state.must_reload
             && member.recovery.problem.is_none()
             && health <= Health::Unknown;
         let is_waiting = self.asked(id).is_none() && member.activity == Activity::Idle;
-        let awaited = if is_waiting { self.awaited(id).first().cloned() } else { None };
+        let of_set = || self.due_version(id).and_then(|_| self.awaited_member(id, false));
+        let awaited = if is_waiting { self.awaited(id).first().cloned().or_else(of_set) } else { None };
 
         Report {
             link: member.link.clone(),
@@ -129,6 +137,7 @@ impl<H: Host> Sequence<H> {
             has_started: self.has_started(id),
             is_reloading: member.state.must_reload && member.activity != Activity::Idle,
             is_drained: self.is_drained(),
+            is_in_maintenance: self.state.maintenance.is_active(),
             is_one_run: self.is_one_run,
             fit: self.fit(id),
             has_stop_failed: member.stop_failure().is_some(),
@@ -187,6 +196,9 @@ impl<H: Host> Sequence<H> {
             return failure("the machine is held; run `grapevine machines unhold MACHINE`".to_owned());
         }
 
+        if self.is_paused() && self.is_one_run {
+            return failure("the machine is drained; run `grapevine machines undrain MACHINE`".to_owned());
+        }
         let has_content = |release: &Release| member.has_content(release, goal);
         let is_due = self.due_version(id).is_some();
         let of_duty = if is_due { None } else { member.recovery.problem.as_ref() };

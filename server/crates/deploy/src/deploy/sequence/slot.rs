@@ -28,6 +28,8 @@ const SILENCE_MS: u64 = 25_000;
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) changes: Vec<(Move, Change)>,
+    /// The ties that were known. A server that knew fewer may have granted half of a set.
+    ties: Vec<Vec<Id>>,
     asked_ms: u64,
     is_unanswered: bool,
 }
@@ -82,7 +84,8 @@ impl<H: Host> Sequence<H> {
                 self[Id(0)].target.name()
             );
         }
-        self.state = ServiceState { phase: self.state.phase, ..ServiceState::default() };
+        self.state =
+            ServiceState { phase: self.state.phase, maintenance: self.state.maintenance, ..ServiceState::default() };
         self.request = None;
         self.well_since_ms = None;
     }
@@ -146,7 +149,7 @@ impl<H: Host> Sequence<H> {
         let is_enforced = match self[Id(0)].seen.orders.pacing {
             Pacing::None => false,
             Pacing::Names => self.delay_ms().is_some(),
-            Pacing::Services => self.delay_ms().is_some() || is_declared,
+            Pacing::Services | Pacing::Sets => self.delay_ms().is_some() || is_declared,
         };
         is_enforced && !self.is_one_run
     }
@@ -198,9 +201,9 @@ impl<H: Host> Sequence<H> {
     pub(super) fn ask(&mut self, wait: &Wait) {
         let (Wait::Slot(moves) | Wait::Server(moves)) = wait else { return self.request = None };
         let changes: Vec<_> = moves.iter().map(|it| (*it, self.describe(*it))).collect();
-        if self.request.as_ref().is_none_or(|request| request.changes != changes) {
+        if self.request.as_ref().is_none_or(|request| request.changes != changes || request.ties != self.ties()) {
             self.number = self[Id(0)].host.next_claim();
-            self.request = Some(Request { changes, asked_ms: self.now_ms(), is_unanswered: false });
+            self.request = Some(Request { changes, ties: self.ties(), asked_ms: self.now_ms(), is_unanswered: false });
         }
 
         let is_unanswered = matches!(wait, Wait::Server(_));
@@ -217,6 +220,10 @@ impl<H: Host> Sequence<H> {
         }
     }
 
+    fn ties(&self) -> Vec<Vec<Id>> {
+        self.ids().map(|id| self.needs(id, false)).collect()
+    }
+
     /// Returns when the servers count as silent, and when the machine proceeds without them.
     pub(super) fn request_timers(&self) -> [u64; 2] {
         let Some(request) = &self.request else { return [u64::MAX; 2] };
@@ -231,7 +238,9 @@ impl<H: Host> Sequence<H> {
     }
 
     pub(super) fn answer(&self) -> Answer {
-        let is_current = |it: &&Request| it.changes.iter().all(|(part, change)| self.describe(*part) == *change);
+        let is_current = |it: &&Request| {
+            it.ties == self.ties() && it.changes.iter().all(|(part, change)| self.describe(*part) == *change)
+        };
         let Some(request) = self.request.as_ref().filter(is_current) else { return Answer::Pending };
         let asked = || request.changes.iter().map(|(part, _)| *part);
         let orders = || asked().map(|part| &self[part.id].seen.orders);

@@ -4,6 +4,7 @@
 //! the last save, and the service can continue from any of them.
 
 use grapevine_control::wire::deploy_state::{HeldSlot, Phase, ServiceState, State, TrialStep};
+use grapevine_control::wire::slot::Maintenance;
 use tracing::warn;
 
 use crate::deploy::sequence::host::{Host, Task};
@@ -112,11 +113,17 @@ impl<H: Host> Sequence<H> {
             if let Some(stored) = if is_legacy { self.convert(id) } else { self[id].state.service.clone() } {
                 // The load balancer may have taken the machine back, as after a reboot.
                 let phase = if stored.phase == Phase::Drained { Phase::Draining } else { stored.phase };
+                let must_drain = stored.maintenance.is_active() && phase == Phase::Draining;
                 let mut names = [&self.state.names[..], &stored.names].concat();
                 names.sort();
                 names.dedup();
                 self.state = ServiceState {
                     phase: phase.min(self.state.phase),
+                    maintenance: if must_drain {
+                        Maintenance::Draining
+                    } else {
+                        stored.maintenance.max(self.state.maintenance)
+                    },
                     // A crash may have left a slot in one file after its revocation was saved in another.
                     slot: self.state.slot.or(if self[id].state.hold == mark { stored.slot } else { None }),
                     names,

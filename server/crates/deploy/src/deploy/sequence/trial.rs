@@ -107,6 +107,12 @@ impl<H: Host> Member<H> {
         self.seen.version.as_ref().filter(|it| it.update.file != trial.release.file || it.update.version > trial.base)
     }
 
+    /// Returns that version if it has the candidate's content.
+    pub(super) fn promotion(&self) -> Option<&Goal> {
+        let content = self.state.trial.as_ref()?.release.content;
+        self.successor().filter(|goal| goal.content == content && self.target.removal.is_none())
+    }
+
     /// Returns the candidate that it may still try.
     fn candidate(&self) -> Option<&Candidate> {
         let Participation { has_left, setback, .. } = &self.participation;
@@ -277,8 +283,8 @@ impl<H: Host> Sequence<H> {
         is_open && !is_over && leaving.is_none() && self.state.slot.is_some() && self.is_changing(id)
     }
 
-    /// Confirms or promotes the running candidate, or notes that it must be left.
-    pub(super) async fn review_trial(&mut self, id: Id) {
+    /// Confirms the running candidate, or notes that it must be left.
+    pub(super) fn review_trial(&mut self, id: Id) {
         let Some(trial) = self[id].state.trial.clone() else { return };
         if self[id].leaving == Some(Duty::Revert) {
             return;
@@ -287,39 +293,36 @@ impl<H: Host> Sequence<H> {
             return self.reject(id, "the symlink was changed during the rollout");
         }
 
+        if self[id].promotion().is_some() {
+            return;
+        }
         let attempt = trial.soak.map_or(0, |soak| soak.attempt);
         let has_soaked =
             self[id].leaving.is_none() && self[id].soak_ms().is_some_and(|soak_ms| self.has_soaked(soak_ms));
         let has_expired =
             !self.is_starting && self.round_ms >= self[id].participation.deadline_ms && self.awaits_confirmation(id);
         let is_starting = self.is_starting && self[id].activity == Activity::Activating;
-        let member = &mut self[id];
-        let is_promoted = |goal: &&Goal| goal.content == trial.release.content && member.target.removal.is_none();
-        if let Some(goal) = member.successor().filter(is_promoted).cloned() {
-            if !is_starting {
-                member.participation.has_left |= member.is_on_own_candidate();
-                member.state.made = None;
-                self.accept(id, goal.label(trial.release)).await;
+        if has_expired {
+            for mate in self.partners(id).into_iter().filter(|it| it.is_exact).map(|it| it.id).chain([id]) {
+                self[mate].fail_trial("no server confirmed its trial in time", Some(attempt));
+                self[mate].leaving.get_or_insert(Duty::Withdraw);
             }
-            return;
         }
 
-        if has_soaked {
+        let member = &mut self[id];
+        if has_soaked && !has_expired {
             member.state.trial.iter_mut().for_each(|trial| trial.step = TrialStep::Confirmed { attempt });
             if member.is_on_own_candidate() {
                 member.participation.set_progress(Progress::Healthy { attempt });
             }
         }
-        if has_expired {
-            member.fail_trial("no server confirmed its trial in time", Some(attempt));
-        }
+
         let participant = &member.seen.participant;
         let now_ms = member.host.now_ms();
         let is_late = is_starting
             && matches!(participant.verdict(trial.rollout, attempt, now_ms), Verdict::Replaced(at_ms) if now_ms >= at_ms);
         // A removed deployment would not learn how the rollout ends. A later rollout does not undo an abort.
-        if has_expired || is_late || member.target.removal.is_some() || participant.withdraws(trial.rollout, trial.base)
-        {
+        if is_late || member.target.removal.is_some() || participant.withdraws(trial.rollout, trial.base) {
             member.leaving = Some(Duty::Withdraw);
         }
     }
@@ -343,7 +346,11 @@ impl<H: Host> Sequence<H> {
 
     /// Returns the name for which the offered candidate waits.
     pub(super) fn awaited_by_offer(&self, id: Id) -> Option<QualifiedName> {
-        self[id].offer().and_then(|_| self.missing(id).pop().or_else(|| self[id].seen.awaited.first().cloned()))
+        self[id].offer()?;
+        let needed = self.needs(id, true);
+        let mut earlier =
+            self[id].seen.awaited.iter().filter(|name| needed.iter().all(|it| self[*it].target.name() != *name));
+        self.missing(id).pop().or_else(|| earlier.next().cloned()).or_else(|| self.awaited_member(id, true))
     }
 
     /// Follows the name's newest rollout, and reports whether its candidate is ready.
@@ -372,7 +379,8 @@ impl<H: Host> Sequence<H> {
         member.note_return();
 
         if let Some(Progress::Preparing | Progress::Ready { .. }) = member.participation.progress() {
-            let is_ready = member.participation.has_unpacked && self.awaited_by_offer(id).is_none();
+            let is_ready =
+                member.participation.has_unpacked && self.awaited_by_offer(id).is_none() && self.inquiry(id).is_none();
             let progress = if is_ready { Progress::Ready { budget_ms: self.budget_ms() } } else { Progress::Preparing };
             self[id].participation.set_progress(progress);
         }

@@ -200,7 +200,7 @@ impl<H: Host> Sequence<H> {
             || (self.has_soaked(self.state.soak_ms) && !self.ids().any(|id| self.awaits_confirmation(id)))
     }
 
-    pub(super) async fn review_soak(&mut self) {
+    pub(super) fn review_soak(&mut self) {
         if self.is_back() {
             self.state.slot.iter_mut().for_each(|slot| slot.has_failed = false);
             if self.well_since_ms.is_none() && !self.is_held() {
@@ -208,22 +208,28 @@ impl<H: Host> Sequence<H> {
                 self.members.iter_mut().for_each(Member::begin_soak);
             }
         }
+    }
 
-        for id in self.ids() {
-            let member = &self[id];
-            let is_working =
-                member.leaving.is_none() && !member.state.must_reload && self[member.check].health == Health::Passed;
-            // A table that has no way back need not wait for another that is failing.
-            let has_passed = || {
-                self.has_soaked(self.state.soak_ms)
-                    || self.is_interrupted()
-                    || (!member.is_on_probation() && !self.is_starting && self.found() == Found::Failure)
-            };
-            if let Some(release) = member.unproven().filter(|it| is_working && member.link.leads_to(it) && has_passed())
-            {
-                self.accept(id, release.clone()).await;
-            }
+    /// Returns the linked release if it is a candidate that has been promoted, or a version that has passed its soak.
+    pub(super) fn passed(&self, id: Id) -> Option<Release> {
+        let member = &self[id];
+        let release = member.current().filter(|it| member.link.leads_to(it))?;
+        if let Some(goal) = member.promotion() {
+            let is_starting = self.is_starting && member.activity == Activity::Activating;
+            let may_accept =
+                !is_starting && !self.is_held() && member.is_usable() && member.leaving != Some(Duty::Revert);
+            return may_accept.then(|| goal.label(release.clone()));
         }
+
+        let is_working =
+            member.leaving.is_none() && !member.state.must_reload && self[member.check].health == Health::Passed;
+        // A table that has no way back need not wait for another that is failing.
+        let has_passed = || {
+            self.has_soaked(self.state.soak_ms)
+                || self.is_interrupted()
+                || (!member.is_on_probation() && !self.is_starting && self.found() == Found::Failure)
+        };
+        (member.unproven().is_some() && is_working && has_passed()).then(|| release.clone())
     }
 
     /// Makes the linked release, which works, the live one.
@@ -234,11 +240,16 @@ impl<H: Host> Sequence<H> {
             let previous = twin.current().cloned().or(twin.state.releases.previous.take());
             twin.state.releases = DeploymentState { previous, ..DeploymentState::default() };
             twin.state.trial = None;
+            twin.state.partners.clear();
             twin.state.replaced = None;
             twin.leaving = None;
         }
 
         let member = &mut self[id];
+        if member.state.trial.is_some() {
+            member.participation.has_left |= member.is_on_own_candidate();
+            member.state.made = None;
+        }
         member.attempt(Task::KeepSeeds).await;
         member.log_live(&release);
         // A candidate that has failed here may yet be promoted.

@@ -14,6 +14,7 @@ use grapevine_tree::unpack::links::Sharer;
 use shared::backoff::Backoff;
 use shared::gossip::runtime::millis;
 use shared::ids::{ContentHash, Version};
+use shared::rng::Rng;
 use shared::wire::deployment::Release;
 use tracing::{info, warn};
 
@@ -26,7 +27,7 @@ use crate::deploy::target::Removal;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// For a service that may be down.
-const OUTAGE_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
+pub(super) const OUTAGE_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
 /// Each attempt to stop a service drains it.
 const STOP_BACKOFF: Backoff = Backoff { first: Duration::from_mins(1), longest: Duration::from_mins(5) };
 /// Shortest pause between searches for drift.
@@ -58,6 +59,14 @@ pub(super) struct Pursuit {
     /// Whether the latest health result is older than `goal`.
     pub(super) is_unchecked: bool,
     pub(super) was_unpublished: bool,
+}
+
+impl Retry {
+    /// Returns the state after one more failure.
+    pub(super) fn next(&self, problem: String, backoff: &Backoff, now_ms: u64, rng: &mut Rng) -> Self {
+        let due_ms = now_ms + millis(backoff.delay(self.failures, rng)).max(1);
+        Self { problem: Some(problem), failures: self.failures.saturating_add(1), due_ms }
+    }
 }
 
 impl Pursuit {
@@ -287,11 +296,12 @@ impl<H: Host> Sequence<H> {
                 has_failed,
                 after,
                 unpacking,
+                ..Want::default()
             }
         };
         if let Some((grant, goal)) = self.grant(id).zip(member.offer()) {
             let origin = if grant.has_slot { Origin::Trial } else { Origin::Admission };
-            return Some(want(goal, origin, member.is_on_own_candidate(), Vec::new()));
+            return self.tie(id, want(goal, origin, member.is_on_own_candidate(), Vec::new()));
         }
 
         let goal = self.due_version(id)?;
@@ -306,18 +316,20 @@ impl<H: Host> Sequence<H> {
         if self.round_ms < member.pursuit.retry.due_ms || (!is_early && self.family(id).any(is_downloading)) {
             return None;
         }
-        let companion = |name| self.ids().find(|it| self[*it].target.name() == name && !self[*it].seen.is_unsettled);
+        let may_join = |other: &Id| !self[*other].seen.is_unsettled || self.needs(id, false).contains(other);
+        let companion = |name| self.ids().filter(|it| self[*it].target.name() == name).find(may_join);
         let after = self.awaited(id).iter().map(companion).collect::<Option<_>>()?;
-        Some(want(
-            goal,
-            if is_early { Origin::Early } else { Origin::Version },
-            member.rejection(goal).is_some(),
-            after,
-        ))
+        self.tie(
+            id,
+            want(goal, if is_early { Origin::Early } else { Origin::Version }, member.rejection(goal).is_some(), after),
+        )
     }
 
     pub(super) fn duty(&self, id: Id) -> Option<Duty> {
         let member = &self[id];
+        if self.drain_bearer() == Some(id) {
+            return Some(Duty::Drain);
+        }
         if !member.is_usable() || self.round_ms < member.recovery.due_ms {
             return None;
         }
@@ -346,9 +358,10 @@ impl<H: Host> Sequence<H> {
         let must_retry = member.recovery.problem.is_some()
             && member.unproven().is_some()
             && self[member.check].health > Health::Unknown;
+        let must_restart = member.due_restart().is_some() && self.is_between_changes();
         let is_due = match member.target.removal {
             Some(_) => is_stale && member.has_run() && member.reload_failure.is_none(),
-            None => is_stale || must_retry || !member.link.leads_to(current),
+            None => is_stale || must_retry || must_restart || !member.link.leads_to(current),
         };
         (is_due && self.missing(id).is_empty()).then_some(Duty::Reload)
     }
@@ -428,17 +441,15 @@ impl<H: Host> Sequence<H> {
     }
 
     fn back_off(&mut self, id: Id, failures: u32, backoff: &Backoff, message: String) -> Retry {
-        let delay = backoff.delay(failures, &mut self.rng);
+        let now_ms = self.now_ms();
+        let retry = Retry { failures, ..Retry::default() }.next(message.clone(), backoff, now_ms, &mut self.rng);
+        let delay = Duration::from_millis(retry.due_ms - now_ms);
         let version =
             self[id].seen.version.as_ref().map(|goal| format!(" v{}", goal.update.version)).unwrap_or_default();
         // Further lines repeat a command's output, which is already in the log.
-        let explained = self.explain(id, message.clone());
+        let explained = self.explain(id, message);
         warn!("[Deploy] {}{version} failed: {}; retrying in {delay:.1?}", self[id].target.name(), headline(&explained));
-        Retry {
-            problem: Some(message),
-            failures: failures.saturating_add(1),
-            due_ms: self.now_ms() + millis(delay).max(1),
-        }
+        retry
     }
 }
 

@@ -12,6 +12,7 @@ mod host;
 mod limit;
 mod machine;
 mod name;
+mod orders;
 mod peer;
 mod views;
 mod world;
@@ -20,6 +21,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
+use grapevine_client::wait::verdict::Terms;
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, State, TrialState};
@@ -30,7 +32,7 @@ use self::definition::{FLEET, KEY, SETTINGS};
 use self::machine::{Faults, Flaw, OldRule};
 use self::peer::{Peer, TICK_MS};
 use self::views::{CANDIDATE_PASS_MS, Views};
-use self::world::World;
+use self::world::{FIRST_SEED_WITH_ORDERS, World};
 
 const FAULTS_MS: u64 = 240_000;
 /// Longer than a fault, or than a health check that hangs twice.
@@ -200,6 +202,12 @@ fn run(seed: u64, old_rule: Option<OldRule>, runtime: &Runtime) -> Checker<'_> {
     while world.now_ms < FAULTS_MS {
         if world.rng.chance(1, 70) {
             world.operate();
+            world.database.end_sets();
+        } else if world.has_orders && world.rng.chance(1, 90) {
+            world.give_order();
+        }
+        if world.has_orders && world.rng.chance(1, 150) {
+            world.undrain_all();
         }
         if world.rng.chance(1, 40) {
             world.resume_all();
@@ -215,6 +223,7 @@ fn run(seed: u64, old_rule: Option<OldRule>, runtime: &Runtime) -> Checker<'_> {
     world.peers.iter().for_each(|peer| peer.machine().dies_in = None);
     world.peers.iter().for_each(|peer| peer.machine().faults = Faults::default());
     world.unhold();
+    world.undrain_all();
     world.definition.correct();
     checker.settle(&mut world);
     repair(&mut world, &mut checker);
@@ -229,6 +238,19 @@ fn run(seed: u64, old_rule: Option<OldRule>, runtime: &Runtime) -> Checker<'_> {
     world.peers[0].stop();
     checker.settle(&mut world);
     assert_eq!(reloads(&world), before);
+
+    if world.has_orders && world.definition.policy.is_some() {
+        world.push_set([Flaw::NeedsPartner; 2], false, false);
+        checker.settle(&mut world);
+        world.order_restart();
+        checker.settle(&mut world);
+        assert_eq!(
+            reloads(&world),
+            before.iter().map(|count| count + 2).collect::<Vec<_>>(),
+            "one restart for each order"
+        );
+        assert_eq!(Terms::default().verdict_of_service(&checker.views.service(&mut world)), Ok(()));
+    }
     checker
 }
 
@@ -332,6 +354,11 @@ fn rules_of_release_0_5_0_break_the_limit() {
         };
         assert!((seed..seed + 100).any(breaks_limit), "the judge misses {rule:?}");
     }
+}
+
+#[test]
+fn sets_restarts_and_drains_break_no_promise() {
+    (FIRST_SEED_WITH_ORDERS..).take(12).for_each(replay);
 }
 
 fn replay(seed: u64) {
@@ -499,4 +526,49 @@ fn machine_that_was_down_needs_a_slot_to_revert_once_it_serves() {
 #[test]
 fn machine_that_blocks_the_revert_of_a_configuration_gets_its_fix() {
     replay(8856);
+}
+
+#[test]
+fn first_start_waits_for_the_whole_set() {
+    replay(100_007);
+}
+
+#[test]
+fn name_is_not_done_while_a_later_member_is_checked() {
+    replay(100_009);
+}
+
+#[test]
+fn failed_trial_does_not_return_to_half_of_a_set() {
+    replay(100_015);
+}
+
+#[test]
+fn grant_from_before_the_ties_were_known_is_not_used() {
+    replay(100_018);
+}
+
+#[test]
+fn machine_that_was_undrained_while_off_does_not_drain_again() {
+    replay(100_021);
+}
+
+#[test]
+fn version_that_waits_for_a_candidate_is_not_shown_as_starting() {
+    replay(100_032);
+}
+
+#[test]
+fn service_that_cannot_start_yet_is_not_left_drained() {
+    replay(100_035);
+}
+
+#[test]
+fn first_release_that_awaits_a_reload_is_drained() {
+    replay(100_049);
+}
+
+#[test]
+fn failed_late_check_keeps_the_candidate_that_the_live_release_replaced() {
+    replay(100_073);
 }

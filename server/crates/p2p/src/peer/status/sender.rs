@@ -144,6 +144,10 @@ impl Channel {
                 ToMachine::Retry { file, revision } => tracker.retry(&file, revision),
                 request @ (ToMachine::Offer(_)
                 | ToMachine::Admission(_)
+                | ToMachine::SetOffer { .. }
+                | ToMachine::Ties(..)
+                | ToMachine::Restart(..)
+                | ToMachine::Drain(_)
                 | ToMachine::Grant(_)
                 | ToMachine::Settled(..)
                 | ToMachine::End(_)

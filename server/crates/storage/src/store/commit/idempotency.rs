@@ -46,6 +46,7 @@ pub(super) fn fingerprint(request: &Request, content: Option<&Content>) -> [u8; 
             hasher.update(&new.received.hash.0);
         }
         (None, Some(Content::Version(version))) => add(&format!("version {version}")),
+        (None, Some(Content::Kept(hash))) => add(&format!("kept {hash}")),
         (None, None) => {}
     }
     hasher.finalize().into()

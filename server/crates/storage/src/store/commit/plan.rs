@@ -4,6 +4,8 @@ use grapevine_base::names::{Name, QualifiedName};
 use grapevine_base::unicode::nfc;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::set::Tie;
+use grapevine_control::wire::trial::RolloutId;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::labels::Labels;
 
@@ -21,6 +23,15 @@ pub(super) struct Plan {
     pub(super) readers: Option<Labels>,
 }
 
+/// The same for all members of a set.
+#[derive(Clone)]
+pub(super) struct Terms {
+    pub(super) policy: Policy,
+    /// 0 for the next one of the file.
+    pub(super) id: RolloutId,
+    pub(super) set: Vec<Tie>,
+}
+
 /// Each record is the target's latest version.
 pub(super) enum Step {
     /// Add a file whose first version has this number.
@@ -31,7 +42,7 @@ pub(super) enum Step {
     /// The request is a retry, without a key, of the one that added the version. A later rollout continues.
     Repeat(FileRecord),
     /// Begin a rollout.
-    Stage(FileRecord, Policy),
+    Stage(FileRecord, Terms),
     /// The open rollout has the content.
     Join(FileRecord, Box<Rollout>),
 }
@@ -172,7 +183,7 @@ fn plan_rollout(
             Ok(Some(Step::Join(latest.clone(), Box::new(open))))
         }
         _ if request.staging == Staging::Impossible => Err(CommitError::NoMachine),
-        _ => Ok(Some(Step::Stage(latest.clone(), policy))),
+        _ => Ok(Some(Step::Stage(latest.clone(), Terms { policy, id: 0, set: Vec::new() }))),
     }
 }
 

@@ -20,7 +20,9 @@ pub(super) const TABLES: [Table; 17] = [
     Table {
         name: "meta",
         columns: "key, value",
-        filter: "WHERE key IN ('inherited_until_ms', 'signed_under') OR key LIKE 'queue:%' OR key LIKE 'pending-policy:%'",
+        filter:
+            "WHERE key IN ('inherited_until_ms', 'signed_under') OR key LIKE 'queue:%' OR key LIKE 'pending-policy:%'
+                 OR key LIKE 'order:%'",
     },
     Table { name: "files", columns: "id, owner, version, deleted, created_ms", filter: "" },
     Table {

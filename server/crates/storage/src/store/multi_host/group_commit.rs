@@ -115,7 +115,7 @@ impl Store {
             for (request, content, object) in uploads {
                 let change = inner.commit(sql, &request, content)?;
                 object.attach(sql)?;
-                events.extend(change.event()?);
+                events.extend(change.events()?);
                 changes.push(change);
             }
             Ok::<_, CommitError>((changes, events))

@@ -253,3 +253,50 @@ fn slot_that_may_have_been_revoked_covers_a_revert_but_no_new_release() {
     assert_eq!(plan(&failing), changes(Permit::Unfinished, &[duty(CODE, Duty::Revert)]));
     assert_eq!(plan(&Situation { mode: Mode::InDoubt, ..failed_holder().pushed(ENV) }), asks(&[take(ENV)]));
 }
+
+/// Returns a service that runs both names of a set, and may still go back from it.
+fn on_set(is_exact: bool) -> Situation {
+    serving()
+        .with(CODE, |it| it.partners = vec![Partner { id: ENV, is_exact }])
+        .with(ENV, |it| it.partners = vec![Partner { id: CODE, is_exact }])
+}
+
+#[test]
+fn version_that_may_be_part_of_a_set_asks_but_does_not_use_its_turn() {
+    let unsure = serving().wanting(CODE, Want { awaits_ties: true, ..Want::default() });
+    assert_eq!(plan(&unsure.granting(&[take(CODE)], &[CODE])), asks(&[take(CODE)]));
+}
+
+#[test]
+fn turn_for_one_member_withdraws_the_whole_set() {
+    let both = [duty(CODE, Duty::Withdraw), duty(ENV, Duty::Withdraw)];
+    let aborted = on_set(true).with(ENV, |it| it.duty = Some(Duty::Withdraw));
+    assert_eq!(plan(&aborted), asks(&both));
+    assert_eq!(plan(&aborted.granting(&both, &[ENV])), changes(TURN, &both));
+}
+
+#[test]
+fn candidate_that_replaces_one_member_withdraws_the_other() {
+    let replaced = on_set(true).offered(CODE, Origin::Trial);
+    assert_eq!(plan(&replaced), changes(Permit::Trial, &[take(CODE), duty(ENV, Duty::Withdraw)]));
+    assert_eq!(plan(&on_set(false).pushed(CODE)), asks(&[take(CODE)]));
+}
+
+#[test]
+fn trial_brings_the_rejected_version_that_its_base_is_tied_to() {
+    let fix = Want { origin: Origin::Trial, after: vec![ENV], ..Want::default() };
+    let behind = serving().wanting(CODE, fix).rejected(ENV, [3, NEW[1]]);
+    assert_eq!(plan(&behind), changes(Permit::Trial, &[take(CODE), take(ENV)]));
+}
+
+#[test]
+fn drain_goes_before_a_version_and_then_keeps_the_service_as_it_is() {
+    let mut ordered = serving().pushed(ENV).with(CODE, |it| it.duty = Some(Duty::Drain));
+    assert_eq!(plan(&ordered), asks(&[duty(CODE, Duty::Drain)]));
+
+    ordered.state =
+        ServiceState { phase: Phase::Drained, maintenance: Maintenance::Drained, ..ServiceState::default() };
+    ordered.standing = Standing::Exempt(Permit::NoPolicy);
+    assert_eq!(plan(&ordered), Next::Wait(Wait::Held));
+    assert_eq!(plan(&Situation { mode: Mode::Ending, ..ordered }), Next::End);
+}

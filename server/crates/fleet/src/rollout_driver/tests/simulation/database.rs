@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use grapevine_control::rollout::gate::{Coordination, Ledger};
-use grapevine_control::wire::rollout::{Pulse, Rollout};
+use grapevine_control::rollout::gate::{Coordination, Ledger, end_stale_rollouts};
+use grapevine_control::wire::order::StandingOrders;
+use grapevine_control::wire::rollout::{Pulse, Rollout, State};
+use grapevine_control::wire::set::{Tie, tie};
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
@@ -28,6 +30,7 @@ pub(crate) struct Database {
     pub(crate) holds: BTreeMap<PeerId, HoldMark>,
     pub(crate) restored: Turns,
     pub(crate) pulse: Pulse,
+    pub(crate) orders: StandingOrders,
 }
 
 /// Has a host's roster and the database during a step, and placeholders otherwise.
@@ -39,12 +42,41 @@ pub(crate) struct Lender {
 impl Database {
     pub(crate) fn new() -> Self {
         let names = NAMES.each_ref().map(|name| Name::new(name.name.as_str()));
-        Self { now_ms: 0, names, holds: BTreeMap::new(), restored: Turns::default(), pulse: Pulse::default() }
+        Self {
+            now_ms: 0,
+            names,
+            holds: BTreeMap::new(),
+            restored: Turns::default(),
+            pulse: Pulse::default(),
+            orders: StandingOrders::default(),
+        }
     }
 
     pub(crate) fn set_hold(&mut self, machine: PeerId, is_held: bool) {
         let mark = self.holds.entry(machine).or_default();
         *mark = HoldMark { at_ms: self.now_ms.max(mark.at_ms + 1), is_held };
+    }
+
+    pub(crate) fn set_drain(&mut self, machine: PeerId, is_held: bool) {
+        let mark = &mut self.orders.drains.entry(machine).or_default().mark;
+        if mark.is_held != is_held {
+            *mark = HoldMark { at_ms: self.now_ms.max(mark.at_ms + 1), is_held };
+        }
+    }
+
+    pub(crate) fn add_set(&mut self, set: &[Tie]) {
+        for member in set {
+            tie(self.orders.ties.entry(member.name).or_default(), member.name, set);
+        }
+    }
+
+    /// Ends the rest of a set of which a member has been replaced or aborted, as the server does after each request.
+    pub(crate) fn end_sets(&mut self) {
+        let mut ledger = self.ledger(|it| !it.set.is_empty() || it.keeps_candidate());
+        end_stale_rollouts(&mut ledger);
+        for name in &mut self.names {
+            name.rollout = ledger.remove(&name.file).and_then(|it| it.rollout).or(name.rollout.take());
+        }
     }
 
     fn ledger(&self, has_rollout: impl Fn(&Rollout) -> bool) -> Ledger {
@@ -81,6 +113,7 @@ impl Backend for Rc<Lender> {
                 .collect(),
             holds: database.holds.iter().map(|(id, mark)| (*id, Hold { mark: *mark, ..Hold::default() })).collect(),
             now_ms: database.now_ms,
+            orders: database.orders.clone(),
             ..Agenda::default()
         })
     }
@@ -117,8 +150,12 @@ impl Backend for Rc<Lender> {
     ) -> Result<(Ledger, T), StoreError> {
         let database = &mut *self.database.borrow_mut();
         let mut ledger = database.ledger(|_| true);
-        ledger.retain(|file, stored| files.contains(file) || !stored.turns.slots.is_empty());
-        ledger.values_mut().for_each(Coordination::end_stale_rollout);
+        let locked: Vec<_> =
+            ledger.iter().filter(|(file, it)| files.contains(*file) || !it.turns.slots.is_empty()).collect();
+        let sets = locked.iter().flat_map(|(_, it)| &it.rollout).flat_map(|it| &it.set).map(|it| &it.file);
+        let files: BTreeSet<_> = locked.iter().map(|(file, _)| *file).chain(sets).cloned().collect();
+        ledger.retain(|file, _| files.contains(file));
+        end_stale_rollouts(&mut ledger);
         let result = change(&mut ledger, database.now_ms);
 
         for (file, Coordination { rollout, turns, .. }) in &mut ledger {
@@ -132,6 +169,7 @@ impl Backend for Rc<Lender> {
                     rollout.as_ref().map(|it| &it.state)
                 );
             }
+            rollout.iter().filter(|it| it.state == State::Passed).for_each(|it| database.add_set(&it.set));
             let Some(name) = database.names.iter_mut().find(|name| name.file == *file) else {
                 database.restored = turns.clone();
                 continue;

@@ -118,6 +118,12 @@ pub(crate) struct Machine {
     /// For each name, a candidate that has failed here, and has not been pushed since.
     pub(crate) rejected: [Option<ContentHash>; 4],
     pub(crate) pushed_ms: u64,
+    /// The code and the settings of each set that was pushed.
+    pub(crate) sets: Vec<[ContentHash; 2]>,
+    /// The contents that were published again alone, each with its name.
+    pub(crate) republished: Vec<(usize, ContentHash)>,
+    /// The halves of sets that it has loaded without a slot, as when it was down or had no policy. It may revert to them.
+    exempt: Vec<[ContentHash; 2]>,
     pub(crate) swapped_ms: u64,
     /// The names whose latest push, rollback or abort had `--now`, or had it a moment ago.
     pub(crate) is_urgent: [bool; 4],
@@ -165,6 +171,9 @@ impl Machine {
             check_took_ms: 0,
             rejected: [None; 4],
             pushed_ms: 0,
+            sets: Vec::new(),
+            republished: Vec::new(),
+            exempt: Vec::new(),
             swapped_ms: 0,
             is_urgent: [false; 4],
             steps_in_tick: 0,
@@ -424,10 +433,31 @@ impl Machine {
         if loaded[CODE].is_some() {
             self.disk.assert_visible(self.paths[CODE].as_ref().unwrap());
         }
+        self.check_sets(&loaded);
         let has_failed = loaded.iter().flatten().any(|release| Flaw::of(release.content) == Flaw::FailsReload);
         self.service = (!has_failed).then_some((loaded, self.now_ms));
         self.has_crashed = self.now_ms < self.faults.restart_ms;
         !has_failed
+    }
+
+    /// Asserts that the service loads no member of a set beside content from before the other member.
+    fn check_sets(&mut self, loaded: &[Option<Release>; 4]) {
+        let [Some(code), Some(settings), ..] = loaded else { return };
+        let contents = [code.content, settings.content];
+        let is_half = |set: &[ContentHash; 2], own: usize| {
+            contents[own] == set[own] && contents[1 - own].0[1] < set[1 - own].0[1]
+        };
+        let is_intended = [CODE, SETTINGS].iter().any(|it| self.republished.contains(&(*it, contents[*it])));
+        let is_split = !is_intended && self.sets.iter().any(|set| is_half(set, CODE) || is_half(set, SETTINGS));
+
+        let has_slot = self.services.combined().services.first().is_some_and(|it| it.slot.is_some());
+        self.exempt.extend((is_split && !has_slot).then_some(contents));
+        assert!(
+            !is_split || self.exempt.contains(&contents),
+            "half of a set on {} at {}: {contents:?}",
+            self.number,
+            self.now_ms
+        );
     }
 
     pub(crate) fn trace(&self, event: impl FnOnce() -> String) {

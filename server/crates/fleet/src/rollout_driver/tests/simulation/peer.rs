@@ -274,7 +274,8 @@ impl Peer {
         }
         for name in (0..FLEET).filter(|name| known.iter().all(|target| index_of(target) != *name)) {
             let Wanted { revision, is_stopping, .. } = machine.wanted[name];
-            let orders = Orders { hold: machine.wanted[CODE].orders.hold, ..Orders::default() };
+            let Orders { hold, drain, restarts, .. } = machine.wanted[CODE].orders.clone();
+            let orders = Orders { hold, drain, restarts, ..Orders::default() };
             machine.wanted[name] = Wanted { revision, orders, is_stopping, ..Wanted::default() };
         }
         machine.review_services();
@@ -393,30 +394,21 @@ impl Peer {
                     machine.marks.entry(mark).or_insert(now_ms);
                 }
                 let named = match &request {
-                    ToMachine::Offer(offer) | ToMachine::Admission(offer) => of_file(&offer.candidate.update.file),
+                    ToMachine::Offer(offer) | ToMachine::Admission(offer) | ToMachine::SetOffer { offer, .. } => {
+                        of_file(&offer.candidate.update.file)
+                    }
                     ToMachine::End(RolloutEnd { file, .. }) | ToMachine::Retry { file, .. } => of_file(file),
                     ToMachine::Turn(TurnOrder { name, .. })
                     | ToMachine::Unsettled(name, _)
+                    | ToMachine::Ties(name, ..)
                     | ToMachine::Settled(name, _) => of_key(*name),
                     _ => None,
                 };
                 for (name, wanted) in
                     machine.wanted.iter_mut().enumerate().filter(|(name, _)| named.is_none_or(|it| it == *name))
                 {
-                    match request.clone() {
-                        ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, true, now_ms),
-                        ToMachine::Admission(offer) => wanted.participant.receive_offer(*offer, false, now_ms),
-                        ToMachine::Grant(grant) => wanted.orders.receive_grant(grant),
-                        ToMachine::Settled(_, change) => wanted.orders.receive_settled(change),
-                        ToMachine::End(end) => wanted.participant.receive_end(&end),
-                        ToMachine::Turn(order) => wanted.orders.receive(order, now_ms),
-                        ToMachine::Hold(mark) => wanted.orders.hold = wanted.orders.hold.max(mark),
-                        ToMachine::Unsettled(_, is_unsettled) => wanted.is_unsettled = is_unsettled,
-                        _ => {
-                            wanted.pushes += 1;
-                            self.retries[name] += 1;
-                        }
-                    }
+                    self.retries[name] += u64::from(matches!(request, ToMachine::Retry { .. }));
+                    obey(wanted, request.clone(), now_ms);
                     wanted.revision += 1;
                 }
             }
@@ -443,6 +435,24 @@ impl Peer {
         if machine.wanted.each_ref().map(|wanted| wanted.revision) != revisions {
             machine.order();
         }
+    }
+}
+
+fn obey(wanted: &mut Wanted, request: ToMachine, now_ms: u64) {
+    match request {
+        ToMachine::Offer(offer) => wanted.participant.receive_offer(*offer, true, Vec::new(), now_ms),
+        ToMachine::Admission(offer) => wanted.participant.receive_offer(*offer, false, Vec::new(), now_ms),
+        ToMachine::Grant(grant) => wanted.orders.receive_grant(grant),
+        ToMachine::Settled(_, change) => wanted.orders.receive_settled(change),
+        ToMachine::End(end) => wanted.participant.receive_end(&end),
+        ToMachine::Turn(order) => wanted.orders.receive(order, now_ms),
+        ToMachine::Hold(mark) => wanted.orders.hold = wanted.orders.hold.max(mark),
+        ToMachine::Unsettled(_, is_unsettled) => wanted.is_unsettled = is_unsettled,
+        ToMachine::SetOffer { offer, has_slot, set } => wanted.participant.receive_offer(*offer, has_slot, set, now_ms),
+        ToMachine::Ties(_, version, ties) => wanted.orders.receive_ties(version, ties),
+        ToMachine::Restart(service, counter) => wanted.orders.receive_restart(service, counter),
+        ToMachine::Drain(mark) => wanted.orders.drain = wanted.orders.drain.max(mark),
+        _ => wanted.pushes += 1,
     }
 }
 

@@ -2,22 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use dashboard::releases::{Status, Tone};
 use grapevine_client::wait::verdict::{Terms, Verdict};
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_status::Outcome;
-use grapevine_control::wire::release_status::ReleaseState;
+use grapevine_control::wire::order::DrainState;
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState};
+use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
+use grapevine_control::wire::service_status::ServiceStatus;
+use grapevine_control::wire::verdict::{VerdictLevel, VerdictState};
 use grapevine_storage::store::deployments::DeploymentChanges;
+use grapevine_storage::store::releases::Release;
 use shared::ids::{PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 
-use super::definition::{CODE, FLEET};
+use super::definition::{CODE, FLEET, NAMES, SETTINGS};
 use super::machine::OVERDUE_MS;
+use super::name::Name;
 use super::peer::Peer;
 use super::world::World;
-use crate::{LegacyProbes, Listed};
+use crate::{LegacyProbes, Listed, ServicePart};
 
 /// The longest that a pass may count: the interval of checks, the time until one is overdue, and the report's delay.
 pub(crate) const CANDIDATE_PASS_MS: u64 = 2000 + OVERDUE_MS + 3000;
@@ -28,6 +35,8 @@ pub(crate) struct Views {
     /// Of each published name. Empty while the host is down, or lacks a latest version.
     deliveries: BTreeMap<usize, DeliveryOut>,
     states: BTreeMap<(usize, PeerId), (RolloutState, ReleaseState)>,
+    /// The colour of each name in the dashboard.
+    tones: BTreeMap<usize, Tone>,
     /// The rollouts that `states` were read with.
     rollouts: Vec<Option<Rollout>>,
     /// What the catalogue would have recorded.
@@ -50,6 +59,9 @@ impl Views {
         if host.has_news || self.deliveries.is_empty() || !self.rollouts.iter().map(Option::as_ref).eq(rollouts) {
             self.rollouts = rollouts.map(Option::<&Rollout>::cloned).into();
             self.read(world);
+            if world.has_orders {
+                self.compare_service(world);
+            }
         }
         for index in self.deliveries.keys().filter(|index| **index != FLEET) {
             world.peers.iter().for_each(|peer| self.compare(world, *index, peer));
@@ -63,6 +75,60 @@ impl Views {
         self.states.get(&(index, peer.id)).copied().filter(|_| is_current && has_reported)
     }
 
+    fn release(&self, name: &Name, index: usize) -> Release {
+        let promoted = name.rollout.as_ref().filter(|it| it.state == State::Promoted(name.latest().version));
+        let promoted = promoted.map(|it| it.candidate.rollout);
+        Release {
+            latest: name.record(),
+            policy: None,
+            readers: None,
+            rollout: self.rollouts[index].clone(),
+            promoted,
+            note: Note::default(),
+        }
+    }
+
+    pub(crate) fn service(&self, world: &mut World) -> ServiceStatus {
+        let part = |index: usize| {
+            let name = &world.database.names[index];
+            ServicePart {
+                name: NAMES[index].clone(),
+                release: name.latest.as_ref().map(|_| self.release(name, index)),
+                is_visible: true,
+            }
+        };
+        let parts: Vec<_> = (0..FLEET).map(part).collect();
+        world.hosts[0].roster.service_status("shop", &parts)
+    }
+
+    /// Compares the service's verdict, which the dashboard and `status` put into words, with the machines.
+    fn compare_service(&self, world: &mut World) {
+        let service = self.service(world);
+        for peer in world.peers.iter().filter(|peer| peer.connections[0].is_current()) {
+            let machine = peer.machine();
+            if service.machines.iter().any(|row| row.id == peer.id && row.state == VerdictState::Live) {
+                let is_well = machine.health() == Some(true) || machine.pass_age_ms() <= LIVE_PASS_MS;
+                let is_current = |index: &usize| machine.runs(*index) == world.database.names[*index].latest().content;
+                assert!(
+                    is_well && [CODE, SETTINGS].iter().all(is_current),
+                    "{} is not live at {}",
+                    machine.number,
+                    world.now_ms
+                );
+            }
+
+            let drain = world.hosts[0].roster.machines().get(&peer.id).and_then(crate::machine::Machine::drain);
+            let is_ordered = world.database.orders.drains.get(&peer.id).is_some_and(|it| it.mark.is_held);
+            let is_drained = is_ordered && drain.is_some_and(|it| it.state == DrainState::Drained);
+            assert!(
+                !is_drained || !machine.is_serving() || machine.reloads == 0,
+                "{} is not drained at {}",
+                machine.number,
+                world.now_ms
+            );
+        }
+    }
+
     fn read(&mut self, world: &mut World) {
         world.hosts[0].has_news = false;
         let roster = &mut world.hosts[0].roster;
@@ -74,7 +140,15 @@ impl Views {
             let delivery = roster.delivery(&record, record.version, &LegacyProbes::default());
             let streamed = roster.hub().read(|overview| overview.files.get(&record.id).and_then(|view| view.rollout));
             assert!(streamed.is_none_or(|it| it == delivery.counts), "the stream has {streamed:?}: {delivery:#?}");
-            for machine in roster.release(&record, self.rollouts[index].as_ref(), Listed::All).machines {
+            let listing = roster.release(&self.release(name, index), Listed::All);
+            let is_well =
+                |it: &ReleaseMachine| it.held || matches!(it.state, ReleaseState::Live | ReleaseState::Healthy);
+            assert!(
+                listing.verdict.level != VerdictLevel::Good || listing.machines.iter().all(is_well),
+                "{listing:#?}"
+            );
+            self.tones.insert(index, Status::of(&listing.verdict).tone);
+            for machine in listing.machines {
                 let row = delivery.machines.iter().find(|row| row.id == machine.id).unwrap();
                 assert!(machine.state != ReleaseState::Live || row.state == RolloutState::Done, "live, but {row:#?}");
                 self.states.insert((index, row.id), (row.state, machine.state));
@@ -125,8 +199,9 @@ impl Views {
         let record = status.record.as_ref().unwrap();
         let machine = peer.machine();
         let pass_age_ms = machine.pass_age_ms();
+        let is_ticked = self.tones[&index] == Tone::Good && !world.hosts[0].roster.machines()[&peer.id].is_held();
         // A wait succeeds when every machine is done. Before a first start, that means linked.
-        if delivery == RolloutState::Done && machine.has_started() {
+        if (delivery == RolloutState::Done || is_ticked) && machine.has_started() {
             assert_eq!(
                 machine.runs(index),
                 name.latest().content,
@@ -183,6 +258,11 @@ impl Views {
             [working, failed],
             "it works on {:?}: {delivery:#?}",
             world.peers.iter().filter(works).map(|peer| peer.id.0[0]).collect::<Vec<_>>()
+        );
+        let tone = self.tones[&index];
+        assert!(
+            failed == 0 || matches!(tone, Tone::Bad | Tone::Wait),
+            "{failed} failed, but the dashboard shows {tone:?}"
         );
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));

@@ -17,10 +17,13 @@ use super::name::Name;
 use super::peer::{EVERY_LABEL, LABELS, Peer, TICK_MS};
 
 const MAX_PEERS: u8 = 7;
+pub(crate) const FIRST_SEED_WITH_ORDERS: u64 = 100_000;
 
 pub(crate) struct World {
     pub(crate) rng: Rng,
     pub(crate) now_ms: u64,
+    /// Whether the operator also pushes sets, restarts the service and drains machines.
+    pub(crate) has_orders: bool,
     pub(crate) database: Database,
     pub(crate) definition: Definition,
     pub(crate) peers: Vec<Peer>,
@@ -44,6 +47,7 @@ impl World {
             },
             rng,
             now_ms: 0,
+            has_orders: seed >= FIRST_SEED_WITH_ORDERS,
             database: Database::new(),
             published: Vec::new(),
             saved_pulse: Pulse::default(),
@@ -127,6 +131,11 @@ impl World {
             println!("{} operator: pushes {index} {content:?}, rollback {is_rollback}, now {is_now}", self.now_ms);
         }
         self.note_push(index);
+        // An operator who publishes earlier content of one name may split the sets since then, on purpose.
+        let own = &self.database.names[index];
+        if own.latest.as_ref().is_some_and(|it| it.content != Some(content)) && is_rollback {
+            self.peers.iter().for_each(|peer| peer.machine().republished.push((index, content)));
+        }
         self.hosts[0].is_woken = true;
         self.set_urgent(index, is_now, None);
         let name = &mut self.database.names[index];
@@ -151,7 +160,7 @@ impl World {
         }
     }
 
-    fn note_push(&self, index: usize) {
+    pub(crate) fn note_push(&self, index: usize) {
         for mut machine in self.peers.iter().map(Peer::machine) {
             machine.rejected[index] = None;
             machine.pushed_ms = self.now_ms;
@@ -164,6 +173,12 @@ impl World {
             .iter_mut()
             .filter_map(|name| name.rollout.as_mut())
             .for_each(|rollout| rollout.resume(self.now_ms));
+    }
+
+    fn pause(&mut self, index: usize) {
+        let id = self.database.names[index].rollout.as_ref().map(|it| it.candidate.rollout);
+        let all = self.database.names.iter_mut().flat_map(|name| &mut name.rollout);
+        all.filter(|it| Some(it.candidate.rollout) == id).for_each(Rollout::pause);
     }
 
     pub(crate) fn abort(&mut self, index: usize, is_now: bool) {
@@ -198,7 +213,7 @@ impl World {
                 let earlier = self.rng.pick(self.database.names[index].contents.iter().rev().take(3).copied()).unwrap();
                 self.push(index, earlier, true, is_now);
             }
-            (14, _) => self.database.names[index].rollout.iter_mut().for_each(Rollout::pause),
+            (14, _) => self.pause(index),
             (15 | 16, _) => self.abort(index, is_now),
             (17 | 18, _) => {
                 let policy = self.rng.chance(2, 3).then(|| self.new_policy());
@@ -241,6 +256,7 @@ impl World {
         let has_worked = peer.machine().version(CODE).is_some();
         peer.machine().is_drained = !has_worked;
         peer.machine().account.taken_out_ms = None;
+        self.database.set_drain(peer.id, false);
         if self.rng.chance(1, 2) {
             return self.database.set_hold(peer.id, true);
         }

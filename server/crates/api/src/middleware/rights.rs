@@ -1,0 +1,47 @@
+//! Decides which names a caller may see or publish, for the routes that concern the names of several owners.
+
+use std::convert::Infallible;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::releases::Note;
+use grapevine_storage::accounts::SignedIn;
+use shared::wire::accounts::UserRole;
+
+use crate::middleware::auth::sees_all_files;
+use crate::middleware::scope::TokenScope;
+
+/// The default allows everything, as a server without accounts does.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Rights {
+    pub(crate) identity: Option<SignedIn>,
+    pub(crate) token: TokenScope,
+}
+
+impl Rights {
+    pub(crate) fn may_see(&self, name: &QualifiedName) -> bool {
+        self.identity.as_ref().is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)))
+            && self.token.includes(&name.owner, name.name.as_str())
+    }
+
+    /// Removes the members of its set that the caller may not see.
+    pub(crate) fn redact(&self, note: &mut Note) {
+        note.with.retain(|other| other.name.parse().is_ok_and(|name| self.may_see(&name)));
+    }
+
+    /// The route's permission has already excluded the roles that publish nothing.
+    pub(crate) fn may_publish(&self, name: &QualifiedName) -> bool {
+        self.identity.as_ref().is_none_or(|caller| caller.user == name.owner || caller.role == UserRole::Admin)
+            && self.token.includes(&name.owner, name.name.as_str())
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Rights {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Infallible> {
+        let token = TokenScope::from_request_parts(parts, state).await?;
+        Ok(Self { identity: parts.extensions.get().cloned(), token })
+    }
+}

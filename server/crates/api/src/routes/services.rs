@@ -1,0 +1,139 @@
+//! Routes to show and restart the services that machines declare.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{Response, StatusCode};
+use axum::response::IntoResponse as _;
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::service_status::ServiceStatus;
+use grapevine_fleet::ServicePart;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::status::FileScope;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+use crate::extract::path::{Path, Query};
+use crate::headers::pagination;
+use crate::middleware::rights::Rights;
+use crate::{AppState, publishing};
+
+/// Query parameters for listing services.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ServicesQuery {
+    /// Page size, from 1 to 500. Defaults to 100.
+    limit: Option<u32>,
+    /// Start the page after this service.
+    after: Option<String>,
+}
+
+/// List services
+///
+/// Returns each declared service that has one of your names, with its verdict, sorted by name. Admins and viewers see all.
+/// The `Link` header points to the next page.
+#[utoipa::path(get, path = "/services", tag = "services", security((), ("user" = [])), params(ServicesQuery),
+    responses(
+        (status = 200, description = "A page of services, without their machines", body = Vec<ServiceStatus>,
+            headers(("link" = String, description = "URL of the next page, if any"))),
+    ))]
+pub(crate) async fn list(
+    State(state): State<AppState>,
+    rights: Rights,
+    Query(ServicesQuery { limit, after }): Query<ServicesQuery>,
+) -> Result<Response<Body>, ApiError> {
+    let limit = pagination::limit(limit)?;
+    let mut page: Vec<_> = visible(&state, &rights).filter(|(service, _)| Some(service) > after.as_ref()).collect();
+    let link = pagination::paginate(&mut page, limit, |(last, _)| {
+        format!("/services?limit={limit}{}", pagination::parameter("after", Some(last.as_str())))
+    });
+
+    let mut services = Vec::new();
+    for (service, names) in page {
+        services.push(ServiceStatus { machines: Vec::new(), ..describe(&state, &rights, &service, names).await? });
+    }
+    Ok((link, Json(services)).into_response())
+}
+
+/// Get a service
+///
+/// Returns its verdict, and each machine's versions, health and reason to wait.
+#[utoipa::path(get, path = "/services/{name}", tag = "services", security((), ("user" = [])),
+    params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table")),
+    responses(
+        (status = 200, description = "The service", body = ServiceStatus),
+        (status = 404, description = "No machine declares the service, or it has none of your names"),
+    ))]
+pub(crate) async fn get(
+    State(state): State<AppState>,
+    rights: Rights,
+    Path(service): Path<String>,
+) -> Result<Json<ServiceStatus>, ApiError> {
+    let names = names_of(&state, &rights, &service)?;
+    state.swarm.fleet().read_orders(&state.store).await?;
+    Ok(Json(describe(&state, &rights, &service, names).await?))
+}
+
+/// Restart a service
+///
+/// Its machines drain, reload and return in turns, and the first failure halts the others. Machines that are offline, held
+/// or drained restart when they return. Each request orders another restart.
+#[utoipa::path(post, path = "/services/{name}/restart", tag = "services", security((), ("user" = [])),
+    params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table")),
+    responses(
+        (status = 202, description = "The restart has been ordered; `restart` shows each machine's progress", body = ServiceStatus),
+        (status = 403, description = "You may publish none of its names"),
+        (status = 404, description = "No machine declares the service, or it has none of your names"),
+        (status = 409, description = "The service has no policy or no `reload`, or one of its peers is too old"),
+    ))]
+pub(crate) async fn restart(
+    State(state): State<AppState>,
+    rights: Rights,
+    Path(service): Path<String>,
+) -> Result<(StatusCode, Json<ServiceStatus>), ApiError> {
+    publishing::wait_for_machines(&state).await;
+    let names = names_of(&state, &rights, &service)?;
+    if !names.iter().any(|name| rights.may_publish(name)) {
+        return Err(ApiError::Rejected(
+            StatusCode::FORBIDDEN,
+            "you may publish none of the service's names".to_owned(),
+        ));
+    }
+
+    let tasks = state.tasks.clone();
+    let order = async move {
+        state.swarm.fleet().restart(&state.store, &service).await?;
+        Ok((StatusCode::ACCEPTED, Json(describe(&state, &rights, &service, names).await?)))
+    };
+    tasks.spawn(order).await?
+}
+
+fn visible(state: &AppState, rights: &Rights) -> impl Iterator<Item = (String, BTreeSet<QualifiedName>)> {
+    state.swarm.fleet().service_names().into_iter().filter(|(_, names)| names.iter().any(|name| rights.may_see(name)))
+}
+
+fn names_of(state: &AppState, rights: &Rights, service: &str) -> Result<BTreeSet<QualifiedName>, ApiError> {
+    visible(state, rights).find(|(name, _)| name == service).map(|(_, names)| names).ok_or(ApiError::NotFound)
+}
+
+async fn describe(
+    state: &AppState,
+    rights: &Rights,
+    service: &str,
+    names: BTreeSet<QualifiedName>,
+) -> Result<ServiceStatus, StoreError> {
+    let mut parts = Vec::new();
+    for name in names {
+        let read = async { state.store.release(FileScope::All, state.store.named(name.clone()).await?.id).await };
+        let release = match read.await {
+            Err(StoreError::NotFound) => None,
+            found => Some(found?),
+        };
+        parts.push(ServicePart { is_visible: rights.may_see(&name), name, release });
+    }
+    Ok(state.swarm.fleet().service(service, &parts))
+}

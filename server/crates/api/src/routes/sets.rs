@@ -1,0 +1,229 @@
+//! Publishes, retries and rolls back several names together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::identity;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Response, StatusCode};
+use grapevine_base::clock;
+use grapevine_base::hint::Hint;
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::publication::PublishOut;
+use grapevine_control::wire::releases::{Note, Origin};
+use grapevine_control::wire::rollout::Rollout;
+use grapevine_control::wire::set::{Companion, MAX_MEMBERS, SetIn};
+use grapevine_fleet::orders::OrderError;
+use grapevine_storage::store::commit::{Content, Request, Staging, Target};
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::precondition::{Precondition, Versions};
+use grapevine_storage::store::status::FileScope;
+use shared::ids::{FileId, Version};
+
+use crate::error::ApiError;
+use crate::extract::json::JsonBody;
+use crate::middleware::auth::{Caller, Publisher};
+use crate::middleware::rights::Rights;
+use crate::routes::files::respond_with;
+use crate::{AppState, publishing};
+
+/// Publish several names together
+///
+/// First upload each with `PUT /names/{name}?for_set=true`. The set gets one rollout and one restart per machine, and all
+/// of it is published or none. It needs a policy, and the right to publish every name. Each name keeps its readers.
+#[utoipa::path(post, path = "/sets", tag = "names", security(("user" = [])),
+    params(("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat")),
+    request_body = SetIn,
+    responses(
+        (status = 200, description = "Versions added, or contents unchanged. The first name that changes has the others in `with`", body = PublishOut),
+        (status = 202, description = "A staged rollout has started", body = PublishOut),
+        (status = 403, description = "You may not publish one of the names"),
+        (status = 409, description = "A name has no version or no upload, none has a policy, they are not in one service, or a peer is too old"),
+        (status = 412, description = "An `if_version` does not hold"),
+        (status = 422, description = "A field is invalid or unknown, or a name is repeated"),
+    ))]
+pub(crate) async fn publish(
+    State(state): State<AppState>,
+    Caller(user): Caller,
+    (publisher, rights): (Publisher, Rights),
+    headers: HeaderMap,
+    body: Result<JsonBody<SetIn>, ApiError>,
+) -> Result<Response<Body>, ApiError> {
+    let SetIn { members, message, now } = body?.0;
+    rights.token.forbid("bypass the stages", now)?;
+    let names: Vec<QualifiedName> = members.iter().map(|member| member.name.parse()).collect::<Result<_, _>>()?;
+    if !(2..=MAX_MEMBERS).contains(&names.len()) || names.iter().collect::<BTreeSet<_>>().len() < names.len() {
+        return Err(ApiError::Invalid(format!("a set has 2 to {MAX_MEMBERS} different names")));
+    }
+
+    let staging = if now { Staging::Bypass } else { Staging::Obey };
+    let common = Request { staging, note: publisher.note(message.as_deref())?, ..Request::new(user, Target::NewFile) };
+    publishing::run(state, common, headers, async move |state, common, _headers| {
+        let mut parts = Vec::new();
+        for (name, member) in names.iter().zip(members) {
+            let expected = member.if_version.map(Version::try_from).transpose()?;
+            parts.push((request_for(name, expected, &common, &rights)?, Content::Kept(member.content_hash.parse()?)));
+        }
+        begin(&state, &names, parts).await
+    })
+    .await
+}
+
+/// Returns the latest version of a name that is to be part of a set.
+pub(super) async fn existing(state: &AppState, name: &QualifiedName) -> Result<FileRecord, ApiError> {
+    match state.store.named(name.clone()).await {
+        Err(StoreError::NotFound) => Err(ApiError::Rejected(
+            StatusCode::CONFLICT,
+            format!(
+                "{name} has no version to revert to, so it cannot be part of a set; check the name, or push it alone first"
+            ),
+        )),
+        found => Ok(found?),
+    }
+}
+
+fn request_for(
+    name: &QualifiedName,
+    expected: Option<Version>,
+    common: &Request,
+    rights: &Rights,
+) -> Result<Request, ApiError> {
+    require_right(name, rights)?;
+    let these = expected.map_or(Versions::Any, |version| Versions::OneOf(vec![version]));
+    Ok(Request {
+        precondition: Precondition { these, ..Precondition::ANY },
+        staging: common.staging,
+        note: common.note.clone(),
+        key: common.key.clone(),
+        ..Request::new(name.owner.clone(), Target::Name { name: name.name.clone(), may_create: false })
+    })
+}
+
+/// Commits a new set. One policy is enough for all its names.
+async fn begin(
+    state: &AppState,
+    names: &[QualifiedName],
+    mut parts: Vec<(Request, Content)>,
+) -> Result<Response<Body>, ApiError> {
+    publishing::wait_for_machines(state).await;
+    let fleet = state.swarm.fleet();
+    let machines = fleet.check_set(&state.store, names).await?;
+
+    let mut policy = None;
+    for name in names {
+        let own = state.store.policy(existing(state, name).await?.id).await?;
+        policy = policy.or(own).or_else(|| fleet.declared(name.key()).policy);
+    }
+    for (request, _) in &mut parts {
+        request.default_policy.clone_from(&policy);
+    }
+    commit(state, parts, machines).await
+}
+
+async fn commit(state: &AppState, parts: Vec<(Request, Content)>, machines: usize) -> Result<Response<Body>, ApiError> {
+    let (first, others) = publishing::commit_set(state, parts, machines).await?;
+    Ok(respond_with(state, first, &others, identity))
+}
+
+/// Begins another rollout of an aborted set. `own` is the request for the member whose rollout that is.
+pub(super) async fn retry(
+    state: &AppState,
+    rights: &Rights,
+    own: Request,
+    rollout: &Rollout,
+) -> Result<Response<Body>, ApiError> {
+    let mut names = Vec::new();
+    let mut parts = Vec::new();
+    for member in &rollout.set {
+        let candidate = state.store.candidate(member.file.clone()).await?.ok_or_else(publishing::changed)?;
+        let name = QualifiedName { owner: candidate.owner, name: candidate.name.parse()? };
+        let began_at = clock::rfc3339(rollout.candidate.rollout);
+        let if_changed_at = own.if_changed_at.clone().or(Some(began_at));
+
+        let request = Request { if_changed_at, ..request_for(&name, None, &own, rights)? };
+        parts.push((request, Content::Kept(candidate.content.ok_or_else(publishing::changed)?)));
+        names.push(name);
+    }
+    begin(state, &names, parts).await
+}
+
+/// Rolls a file back to `target`, with the other members of the sets that this undoes. Returns `None` if there are none.
+pub(super) async fn roll_back(
+    state: &AppState,
+    rights: &Rights,
+    own: &Request,
+    file: FileId,
+    target: Version,
+) -> Result<Option<Response<Body>>, ApiError> {
+    let latest = match state.store.file(file, own.user.clone(), None).await {
+        Ok(latest) if latest.owner == own.user => latest,
+        // The commit for a single name explains these.
+        Ok(_) | Err(StoreError::NotFound) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    };
+    let Some(first_undone) = target.next().filter(|version| *version <= latest.version) else { return Ok(None) };
+    let notes = state.store.notes(latest.id.clone(), first_undone..=latest.version).await?;
+    let mut companions: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for Companion { name, version } in notes.into_values().flat_map(|it| it.note.with) {
+        companions.entry(name.parse::<QualifiedName>()?).or_default().push(Version::try_from(version)?);
+    }
+    if companions.is_empty() {
+        return Ok(None);
+    }
+
+    let refuse = |problem: String| {
+        let alone = Hint::for_name("rollback", latest.owner.as_str(), &latest.name).options("--to N");
+        ApiError::Conflict(format!("{problem}; to roll back only {}, run {alone}, where N is {target}", latest.name))
+    };
+    let mut parts = vec![(own.clone(), Content::Version(target))];
+    for (name, versions) in &companions {
+        let request = request_for(name, versions.last().copied(), own, rights)?;
+        let changed = || refuse(format!("{} was published with {name}, which has changed since", latest.name));
+        let version = before_sets(state, name, versions).await?.ok_or_else(changed)?;
+        let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
+        parts.push((Request { note, ..request }, Content::Version(version)));
+    }
+
+    let own_name = QualifiedName { owner: latest.owner.clone(), name: latest.name.parse()? };
+    let names: Vec<_> = companions.into_keys().chain([own_name]).collect();
+    match state.swarm.fleet().check_set(&state.store, &names).await {
+        Ok(machines) => commit(state, parts, machines).await.map(Some),
+        Err(OrderError::Store(error)) => Err(error.into()),
+        Err(refusal) => Err(refuse(refusal.to_string())),
+    }
+}
+
+/// Returns the version that machines ran before the sets that have published `versions` of a name. Returns `None` if the
+/// name has had any other change since the first of them.
+async fn before_sets(
+    state: &AppState,
+    name: &QualifiedName,
+    versions: &[Version],
+) -> Result<Option<Version>, StoreError> {
+    let latest = match state.store.named(name.clone()).await {
+        Err(StoreError::NotFound) => return Ok(None),
+        found => found?,
+    };
+    let Some(previous) = versions.first().and_then(|first| first.previous()) else { return Ok(None) };
+    let has_rollout = state.store.staged_rollout(latest.id.clone()).await?.is_some_and(|it| it.is_open());
+    if has_rollout || previous.0 + versions.len() as u64 != latest.version.0 {
+        return Ok(None);
+    }
+
+    let results = state.store.version_results(latest.id, Version::FIRST..=previous).await?;
+    let was_live = results.into_iter().rfind(|(_, it)| it.outcome.is_some_and(|outcome| outcome.live > 0));
+    Ok(Some(was_live.map_or(previous, |(version, _)| version)))
+}
+
+/// Checks that the caller may publish every other name in the set of a file's candidate.
+pub(super) async fn require_rights(state: &AppState, rights: &Rights, file: FileId) -> Result<(), ApiError> {
+    let release = state.store.release(FileScope::All, file).await?;
+    let others = if release.rollout.is_some() { release.note.with } else { Vec::new() };
+    others.iter().try_for_each(|other| require_right(&other.name.parse()?, rights))
+}
+
+fn require_right(name: &QualifiedName, rights: &Rights) -> Result<(), ApiError> {
+    let refusal = || ApiError::Rejected(StatusCode::FORBIDDEN, "you may not publish every name of the set".to_owned());
+    rights.may_publish(name).then_some(()).ok_or_else(refusal)
+}

@@ -1,0 +1,144 @@
+//! The waits of `status --service`, `restart`, `machines drain` and `machines undrain`.
+
+use std::time::Duration;
+
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::order::DrainState;
+use grapevine_control::wire::service_status::ServiceStatus;
+use tokio::time::{Instant, sleep};
+
+use crate::error::ClientError;
+use crate::wait::verdict::{Verdict, restart_counts};
+use crate::wait::{FAILURE_GRACE, Wait};
+use crate::{machines, services};
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// One reading of a wait's subject.
+struct Reading {
+    is_decided: bool,
+    /// Whether the wait is hopeless if this lasts.
+    is_failing: bool,
+    line: String,
+}
+
+impl Wait<'_> {
+    /// # Errors
+    /// Fails with the closest names if there is no such service, or if a request fails.
+    pub async fn service(&self, name: &str) -> Result<ServiceStatus, ClientError> {
+        match self.retry(|| self.client.service(name)).await {
+            Err(error) if error.is_not_found() => {
+                Err(services::unknown(name, &self.retry(|| self.client.services()).await?))
+            }
+            found => found,
+        }
+    }
+
+    /// Waits until the service is live, also through failures. Passes each change to `show`.
+    ///
+    /// # Errors
+    /// Fails if a request is rejected, or the server is unavailable when the wait ends.
+    pub async fn follow_service(
+        &self,
+        service: ServiceStatus,
+        show: impl Fn(&str),
+    ) -> Result<ServiceStatus, ClientError> {
+        let name = service.name.clone();
+        let read = |it: &ServiceStatus| Reading {
+            is_decided: self.terms.verdict_of_service(it).is_ok(),
+            is_failing: false,
+            line: services::headline(it),
+        };
+        self.watch(service, || self.service(&name), read, show).await
+    }
+
+    /// # Errors
+    /// Fails if a request is rejected, or the server is unavailable when the wait ends.
+    pub async fn follow_restart(
+        &self,
+        service: ServiceStatus,
+        show: impl Fn(&str),
+    ) -> Result<ServiceStatus, ClientError> {
+        let name = service.name.clone();
+        let read = |it: &ServiceStatus| {
+            let counts = restart_counts(it);
+            let is_hopeless = self.terms.quorum().is_blocked(&counts) || (counts.failed > 0 && counts.pending > 0);
+            Reading {
+                is_decided: self.terms.verdict_of_restart(it).is_ok(),
+                is_failing: is_hopeless && counts.fetching == 0,
+                line: services::restart_progress(it),
+            }
+        };
+        self.watch(service, || self.service(&name), read, show).await
+    }
+
+    /// Drains or undrains the machine that `name` identifies. Returns it, and the result of any wait.
+    ///
+    /// # Errors
+    /// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
+    pub async fn drain(
+        &self,
+        name: &str,
+        is_drained: bool,
+        show: impl Fn(&str),
+    ) -> Result<(MachineOut, Result<(), Verdict>), ClientError> {
+        let roster = self.retry(|| self.client.roster()).await?;
+        let id = machines::find(&roster, name).map_err(ClientError::Unresolved)?.id;
+        let ordered = self.retry(|| self.client.set_drain(id, is_drained)).await?;
+
+        let read = |it: &MachineOut| {
+            let verdict = judge_drain(it, is_drained);
+            Reading {
+                is_decided: matches!(verdict, Ok(()) | Err(Verdict::Countermanded)),
+                is_failing: matches!(verdict, Err(Verdict::StepFailed(_))),
+                line: services::drain_progress(it),
+            }
+        };
+        let machine = self.watch(ordered, || self.retry(|| self.client.roster_entry(id)), read, show).await?;
+        let verdict = if self.terms.limit.is_some() { judge_drain(&machine, is_drained) } else { Ok(()) };
+        Ok((machine, verdict))
+    }
+
+    async fn watch<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        mut subject: T,
+        fetch: impl Fn() -> F,
+        read: impl Fn(&T) -> Reading,
+        show: impl Fn(&str),
+    ) -> Result<T, ClientError> {
+        let mut shown = String::new();
+        let mut hopeful_at = Instant::now();
+        loop {
+            let Reading { is_decided, is_failing, line } = read(&subject);
+            if !is_failing {
+                hopeful_at = Instant::now();
+            }
+            if is_decided || self.is_over() || hopeful_at.elapsed() >= FAILURE_GRACE {
+                return Ok(subject);
+            }
+
+            if std::mem::replace(&mut shown, line) != shown {
+                show(&shown);
+            }
+            self.pause().await;
+            subject = fetch().await?;
+        }
+    }
+
+    pub(crate) async fn pause(&self) {
+        sleep(INTERVAL.min(self.remaining())).await;
+    }
+}
+
+fn judge_drain(machine: &MachineOut, is_drained: bool) -> Result<(), Verdict> {
+    let is_failing = machine.drain.as_ref().is_some_and(|drain| drain.error.is_some());
+    match (machine.drain.as_ref().map(|drain| drain.state), is_drained) {
+        (Some(DrainState::Drained), true) | (None, false) => Ok(()),
+        (Some(DrainState::Draining), true) if is_failing => Err(Verdict::StepFailed("drain")),
+        (Some(DrainState::Undraining), false) if is_failing => Err(Verdict::StepFailed("return to service")),
+        (Some(DrainState::Draining), true) | (Some(DrainState::Undraining), false) => Err(Verdict::TimedOut),
+        (Some(DrainState::Undraining) | None, true) | (Some(DrainState::Draining | DrainState::Drained), false) => {
+            Err(Verdict::Countermanded)
+        }
+    }
+}

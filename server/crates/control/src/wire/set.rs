@@ -1,0 +1,57 @@
+//! Sets: versions of several names that are published, tried and rolled back together.
+
+use serde::{Deserialize, Serialize};
+use shared::ids::{FileId, Version};
+use shared::wire::status::NameKey;
+use utoipa::ToSchema;
+
+/// Maximum number of names in a set.
+pub const MAX_MEMBERS: usize = 32;
+
+/// One member of a set. The others, and their later versions, run only beside this version or a later one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tie {
+    pub name: NameKey,
+    pub file: FileId,
+    pub version: Version,
+}
+
+/// Another member of the set with which content was published.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Companion {
+    /// `OWNER/NAME`.
+    pub name: String,
+    /// A candidate has the number that it would become.
+    pub version: u64,
+}
+
+/// Body of `POST /sets`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetIn {
+    /// From 2 to 32 different names.
+    pub members: Vec<MemberIn>,
+    /// Why the set is published, for the history. At most 1,000 bytes.
+    pub message: Option<String>,
+    /// Bypass the stages. Each machine still takes the whole set in one restart.
+    #[serde(default)]
+    pub now: bool,
+}
+
+/// An upload that awaits its set. It is the response to `PUT /names/{name}?for_set=true`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MemberIn {
+    /// `OWNER/NAME`.
+    pub name: String,
+    pub content_hash: String,
+    /// Publish the set only if this is the name's latest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_version: Option<u64>,
+}
+
+/// Adds the other members of a new `set` to the `ties` of the name `own`.
+pub fn tie(ties: &mut Vec<Tie>, own: NameKey, set: &[Tie]) {
+    ties.retain(|known| set.iter().all(|member| member.name != known.name));
+    ties.extend(set.iter().filter(|member| member.name != own).cloned());
+}

@@ -1,0 +1,38 @@
+//! Follows the service's restart counter. Any reload of a name after the counter has risen is that name's restart.
+
+use crate::deploy::sequence::Member;
+use crate::deploy::sequence::host::Host;
+
+impl<H: Host> Member<H> {
+    /// Returns the declared service, if restarting it means anything for this deployment.
+    fn restartable(&self) -> Option<&str> {
+        let can_restart = self.target.deployment.reload.is_some() && self.target.removal.is_none();
+        if can_restart { self.target.service_name() } else { None }
+    }
+
+    /// Returns the counter at its latest reload.
+    pub(super) fn restarted(&self) -> Option<u64> {
+        let (service, counter) = self.state.restarted.as_ref()?;
+        (self.restartable()? == service).then_some(*counter)
+    }
+
+    /// Returns the counter if it has risen since.
+    pub(super) fn due_restart(&self) -> Option<u64> {
+        let counter = *self.seen.orders.restarts.get(self.restartable()?)?;
+        (counter > self.restarted()?).then_some(counter)
+    }
+
+    /// A restart from before the machine had the service is not for it. So the first counter that it hears asks for nothing.
+    pub(super) fn adopt_restart_counter(&mut self) {
+        if self.is_usable() && self.current().is_some() && (self.restarted().is_none() || !self.is_active()) {
+            self.note_restart();
+        }
+    }
+
+    pub(super) fn note_restart(&mut self) {
+        let heard = self.restartable().and_then(|service| self.seen.orders.restarts.get_key_value(service));
+        if let Some((service, counter)) = heard.filter(|(_, counter)| Some(**counter) > self.restarted()) {
+            self.state.restarted = Some((service.clone(), *counter));
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Checks and stores an operator's orders about services and machines. Internal.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use grapevine_base::hint::Hint;
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::ability::Ability;
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::service_status::ServiceStatus;
+use grapevine_control::wire::turn::{Hold, HoldMark};
+use grapevine_storage::store::Store;
+use grapevine_storage::store::error::StoreError;
+use shared::format::{listed, printable};
+use shared::ids::PeerId;
+
+use crate::machine::Machine;
+use crate::{Fleet, ServicePart};
+
+#[derive(Debug, thiserror::Error)]
+pub enum OrderError {
+    #[error("the machine is not in the roster")]
+    NotFound,
+    #[error("this needs Grapevine 0.6.0 on {}; upgrade the peer, or forget a machine that is gone", printable(&listed(.0)))]
+    TooOld(Vec<String>),
+    #[error("{0} has no deployment, so there is nothing to drain")]
+    NoDeployment(String),
+    #[error("{0} is held, and so changes nothing; run {hint} first", hint = Hint::client("machines unhold").operand(.0))]
+    Held(String),
+    #[error("the service has no policy, so all its machines would restart at once; add `policy = {{}}` to its table")]
+    NoPolicy,
+    #[error("no machine can restart the service: it has no `reload`, has not started, or all its machines are offline")]
+    NothingToRestart,
+    #[error("{0} and {1} are not in one service on {2}, so they cannot change in one restart")]
+    Apart(String, String, String),
+    #[error(
+        "{0} is in no service with a policy, so machines would not wait for its set; add `policy = {{}}` to the service"
+    )]
+    Unpaced(String),
+    #[error("this needs Grapevine 0.6.0 on every server that shares the database; upgrade them")]
+    OldHost,
+    #[error("{0} is a fleet configuration, which cannot be part of a set")]
+    Configuration(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+fn require_current<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> Result<(), OrderError> {
+    let old = machines.into_iter().filter(|it| !it.can(Ability::ObeysOrders) && !it.facts().has_departed);
+    let names: Vec<_> = old.map(|machine| machine.name.clone()).collect();
+    if names.is_empty() { Ok(()) } else { Err(OrderError::TooOld(names)) }
+}
+
+async fn require_current_hosts(store: &Store) -> Result<(), OrderError> {
+    if store.has_host_without_orders().await? { Err(OrderError::OldHost) } else { Ok(()) }
+}
+
+#[doc(hidden)] // internal
+impl Fleet {
+    /// Returns the names of each declared service.
+    pub fn service_names(&self) -> BTreeMap<String, BTreeSet<QualifiedName>> {
+        self.0.roster.lock().service_names()
+    }
+
+    pub fn service(&self, name: &str, parts: &[ServicePart]) -> ServiceStatus {
+        self.0.roster.lock().service_status(name, parts)
+    }
+
+    pub fn machine(&self, id: PeerId) -> Option<MachineOut> {
+        self.0.roster.lock().list_where(|other| *other == id).pop()
+    }
+
+    /// Adopts the stored orders now, so that a status never predates an order that another host has accepted.
+    pub async fn read_orders(&self, store: &Store) -> Result<(), StoreError> {
+        let orders = store.standing_orders().await?;
+        self.update(|roster| roster.set_orders(&orders));
+        Ok(())
+    }
+
+    pub async fn restart(&self, store: &Store, service: &str) -> Result<(), OrderError> {
+        let policies = store.agenda().await?.policies;
+        let known = self.update(|roster| {
+            let machines = || roster.machines().values().filter(|it| it.records_of(service).next().is_some());
+            require_current(machines())?;
+
+            let paced = roster.services(&policies).paced();
+            if machines().count() > 1
+                && machines().flat_map(|it| it.records_of(service)).any(|it| !paced.contains(&it.name))
+            {
+                return Err(OrderError::NoPolicy);
+            }
+            let started = machines().filter(|it| it.records_of(service).all(|own| !it.is_out_of_service(own.name)));
+            started
+                .flat_map(|it| it.reports_of(service))
+                .filter_map(|(_, it)| it.restarted)
+                .max()
+                .ok_or(OrderError::NothingToRestart)
+        })?;
+
+        require_current_hosts(store).await?;
+        store.order_restart(service.to_owned(), known).await?;
+        Ok(self.read_orders(store).await?)
+    }
+
+    /// Begins or ends a machine's drain. Repeating either changes nothing.
+    pub async fn set_drain(
+        &self,
+        store: &Store,
+        id: PeerId,
+        is_drained: bool,
+        user: Option<String>,
+    ) -> Result<(), OrderError> {
+        self.read_orders(store).await?;
+        let known = self.update(|roster| {
+            let machine = roster.machines().get(&id).ok_or(OrderError::NotFound)?;
+            match printable(&machine.name) {
+                _ if !is_drained || machine.is_draining() => Ok(machine.drain_mark()),
+                name if machine.info.deployments.is_empty() => Err(OrderError::NoDeployment(name)),
+                name if machine.is_held() => Err(OrderError::Held(name)),
+                _ => require_current([machine]).map(|()| machine.drain_mark()),
+            }
+        })?;
+
+        if is_drained {
+            require_current_hosts(store).await?;
+        }
+        if known.is_held != is_drained {
+            store
+                .order_drain(id, Hold { mark: HoldMark { is_held: is_drained, ..known }, user, message: None })
+                .await?;
+            self.read_orders(store).await?;
+            self.wake_rollouts();
+        }
+        Ok(())
+    }
+
+    /// Checks that every machine can change those of `names` that it has in one restart. Returns the number of machines.
+    pub async fn check_set(&self, store: &Store, names: &[QualifiedName]) -> Result<usize, OrderError> {
+        require_current_hosts(store).await?;
+        let policies = store.agenda().await?.policies;
+        let keys: Vec<_> = names.iter().map(QualifiedName::key).collect();
+        let roster = self.0.roster.lock();
+        let machines = roster.machines().values().filter(|it| keys.iter().any(|key| it.info.deployments.contains(key)));
+        require_current(machines.clone())?;
+
+        for machine in machines.clone() {
+            let own: Vec<_> =
+                names.iter().zip(&keys).filter_map(|(name, key)| Some((name, machine.records.get(key)?))).collect();
+            if let Some((name, _)) = own.iter().find(|(_, record)| record.is_configuration()) {
+                return Err(OrderError::Configuration(name.to_string()));
+            }
+            if let Some((one, other)) = own.iter().zip(own.iter().skip(1)).find(|(a, b)| !a.1.is_grouped_with(b.1)) {
+                return Err(OrderError::Apart(one.0.to_string(), other.0.to_string(), printable(&machine.name)));
+            }
+        }
+
+        let paced = roster.services(&policies).paced();
+        if let Some(name) = names.iter().find(|name| !paced.contains(&name.key())) {
+            return Err(OrderError::Unpaced(name.to_string()));
+        }
+        Ok(machines.count())
+    }
+}

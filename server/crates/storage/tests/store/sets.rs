@@ -1,0 +1,94 @@
+//! The part of the conformance suite that covers sets.
+
+use grapevine_control::wire::rollout::State;
+use grapevine_storage::store::Store;
+use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging};
+use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::readers::Readers;
+
+use crate::backend::Backend;
+use crate::commits::{by_name, keyed, set_policy, state, upload};
+use crate::{hash, new_content, pending, read};
+
+/// Returns a public certificate and its confidential key, under a policy.
+async fn pair(store: &Store) -> [FileRecord; 2] {
+    let secret = Request { readers: Readers::Set("role=web".parse().unwrap()), ..by_name("key") };
+    let files = [upload(store, by_name("cert"), "cert", b"cert").await, upload(store, secret, "key", b"key").await];
+    let files = files.map(|outcome| outcome.unwrap().file);
+    for file in &files {
+        set_policy(store, file).await;
+    }
+    files
+}
+
+async fn park(store: &Store, files: &[FileRecord], edition: &str) {
+    for file in files {
+        let new = new_content(store, &file.name, format!("{} {edition}", file.name).as_bytes()).await;
+        store.park(file.clone(), new).await.unwrap();
+    }
+}
+
+async fn commit(store: &Store, edition: &str, staging: Staging) -> Result<Vec<Outcome>, CommitError> {
+    let member = |name| {
+        let text = format!("{name} {edition}");
+        (keyed(&text, Request { staging, ..by_name(name) }), Content::Kept(hash(text.as_bytes())))
+    };
+    store.commit_set(vec![member("cert"), member("key")], 3).await
+}
+
+pub(crate) async fn set_is_published_whole_or_not_at_all(backend: &impl Backend) {
+    let store = backend.open().await;
+    let files = pair(&store).await;
+    park(&store, &files[1..], "new").await;
+    assert_eq!(store.readers_of_content(hash(b"key new")).await.unwrap(), ["role=web".parse().unwrap()]);
+
+    park(&store, &files[..1], "new").await;
+    park(&store, &files[1..], "of another job").await;
+    let refused = commit(&store, "new", Staging::Bypass).await;
+    assert!(matches!(&refused, Err(CommitError::NotKept(name)) if name == "key"), "{refused:?}");
+    assert_eq!(pending(&store).await.len(), 2);
+    assert!(store.standing_orders().await.unwrap().ties.is_empty());
+
+    park(&store, &files[1..], "new").await;
+    for is_replayed in [false, true] {
+        let outcomes = commit(&store, "new", Staging::Bypass).await.unwrap();
+        assert!(
+            outcomes.iter().all(|it| it.effect == Effect::Updated && it.is_replayed == is_replayed),
+            "{outcomes:?}"
+        );
+        assert_eq!(read(&store, &outcomes[1].file).await.unwrap(), b"key new");
+        assert_eq!(pending(&store).await.len(), 4);
+    }
+    assert_eq!(store.standing_orders().await.unwrap().ties.len(), 2);
+    assert_eq!(store.readers(files[0].id.clone()).await.unwrap(), None);
+    assert_eq!(store.readers(files[1].id.clone()).await.unwrap(), "role=web".parse().ok());
+}
+
+pub(crate) async fn members_share_one_rollout(backend: &impl Backend) {
+    let store = backend.open().await;
+    let files = pair(&store).await;
+    let [cert, key] = &files;
+    let pass = async || {
+        let passed = store.coordinate(key.id.clone(), |stored, _now_ms| {
+            stored.rollout.iter_mut().filter(|it| it.is_open()).for_each(|it| it.state = State::Passed);
+        });
+        passed.await.unwrap();
+    };
+
+    park(&store, &files, "replaced").await;
+    commit(&store, "replaced", Staging::Obey).await.unwrap();
+    upload(&store, by_name("cert"), "cert", b"alone").await.unwrap();
+    pass().await;
+    assert_eq!([state(&store, cert).await, state(&store, key).await], [State::Running, State::Withdrawn]);
+
+    park(&store, &files, "promoted").await;
+    commit(&store, "promoted", Staging::Obey).await.unwrap();
+    assert_eq!(pending(&store).await.len(), 2);
+    pass().await;
+    assert_eq!(pending(&store).await.len(), 4);
+
+    let ties = store.standing_orders().await.unwrap().ties;
+    assert_eq!(ties.values().flatten().map(|tie| tie.version.0).collect::<Vec<_>>(), [2, 2]);
+    let second = cert.version.next().unwrap();
+    assert_eq!(store.notes(cert.id.clone(), second..=second).await.unwrap()[&2].note.subject(), "(with alice/key v2)");
+}

@@ -1,0 +1,189 @@
+//! The page of a service, drains, and the server's verdicts in the other views.
+
+use std::fs;
+
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::hooks::Hooks;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::timers_divided_by;
+use grapevine_testbed::wait::wait_for_content;
+use serde_json::json;
+use shared::wire::accounts::UserRole;
+
+use super::directories::check_appearance;
+use super::releases::sign_in;
+use crate::access::add_user_with_token;
+use crate::support::browser::Browser;
+
+const HEALTHY: &str = "✓ Healthy on 2 of 2 machines";
+const BUTTONS: &str =
+    "[...document.querySelectorAll('main button')].filter(it => it.checkVisibility()).map(it => it.innerText).join()";
+
+/// The machines `web-2` and `web-10`, whose service `shop` has the names `code` and `env`.
+struct Shop {
+    workspace: Workspace,
+    hooks: Hooks,
+    machines: Vec<Node>,
+}
+
+impl Shop {
+    async fn declare(fleet: &Fleet) -> Self {
+        let workspace = Workspace::new(fleet);
+        let hooks = Hooks::install(&workspace);
+        let mut machines = Vec::new();
+        for machine in ["web-2", "web-10"] {
+            let command = |step| format!("{step} = {}\n", json!(hooks.command(step, machine)));
+            let commands = ["reload", "health", "drain", "undrain"].map(command).concat();
+            let deploy = |name| format!("alice/{name}={}", workspace.path(machine).join(name).display());
+            let names = json!(["code", "env"].map(deploy));
+            let keys = "name = 'shop'\npolicy = { soak = '0s' }";
+
+            let file = format!("{machine}.toml");
+            workspace.write(&file, format!("[[peer.service]]\n{keys}\ndeploy = {names}\n{commands}"));
+            let machine = fleet.new_machine(machine).variables([timers_divided_by(4)]);
+            machines.push(machine.config(&workspace.path(&file)).start().await);
+        }
+        Self { workspace, hooks, machines }
+    }
+
+    async fn start(fleet: &Fleet) -> Self {
+        let shop = Self::declare(fleet).await;
+        shop.push("one", "code");
+        shop.push("one", "env --wait 1m");
+        shop
+    }
+
+    fn push(&self, page: &str, arguments: &str) {
+        self.workspace.write("code/page", page);
+        self.workspace.write("env/page", page);
+        self.workspace.run(&format!("push {arguments}"));
+    }
+}
+
+async fn confirm(browser: &Browser, label: &str) {
+    browser.click_button(&format!("{label}…")).await;
+    browser.click_button(label).await;
+}
+
+async fn navigate(browser: &Browser, fragment: &str) {
+    browser.eval(&format!("location.hash = '{fragment}'")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_is_started_restarted_and_rolled_back_as_a_set() {
+    let fleet = Fleet::cluster(0, &[]);
+    let shop = Shop::declare(&fleet).await;
+    let browser = Browser::open(&format!("{}/ui/#releases", fleet.url)).await;
+    browser.wait_for_text("service-row", "Not started on 2 of 2").await;
+    shop.push("one", "code");
+    browser.wait_for_text("release-row", "Not started on 2 of 2 machines; it lacks alice/env").await;
+    browser.wait_for_attribute("table.releases .fleet-cells", "aria-label", "2 not started").await;
+    check_appearance(&browser, "service-unstarted").await;
+
+    browser.click("[data-testid='service-row'] a").await;
+    browser.wait_for_focus("#service-title").await;
+    shop.push("one", "env --wait 1m");
+    shop.push("two", "code --with env=env -m Together --wait 1m");
+    browser.wait_for_text("service-change", "alice/code v2\nalice/env v2").await;
+    browser.wait_for_count("[data-testid='service-change']", 3).await;
+    browser.wait_for_text("service-status", HEALTHY).await;
+
+    shop.hooks.take_runs();
+    confirm(&browser, "Restart").await;
+    browser.wait_for_text("service-status", "done on 2 of 2 machines").await;
+    assert_eq!(shop.hooks.runs().iter().filter(|run| run.step == "reload").count(), 2);
+
+    browser.click_button("Roll back…").await;
+    browser.wait_for_text("rollback", "also returns to v1.").await;
+    check_appearance(&browser, "service-rollback").await;
+    browser.click_button("Roll back").await;
+    browser.wait_for_text("service-change", "alice/code v3\nalice/env v3").await;
+    for page in ["web-2/code/page", "web-10/env/page"] {
+        wait_for_content(&shop.workspace.path(page), "one").await;
+    }
+
+    navigate(&browser, "#releases/alice/code").await;
+    browser.click("[data-roll-back='2']").await;
+    browser.click_button("Roll back only this name").await;
+    wait_for_content(&shop.workspace.path("web-2/code/page"), "two").await;
+    assert_eq!(fs::read_to_string(shop.workspace.path("web-2/env/page")).unwrap(), "one");
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drained_machine_blocks_a_change_until_an_admin_undrains_it() {
+    let fleet = Fleet::cluster(0, &[]);
+    let shop = Shop::start(&fleet).await;
+    let browser = Browser::open(&format!("{}/ui/#services/shop", fleet.url)).await;
+    browser.wait_for_text("service-status", HEALTHY).await;
+    navigate(&browser, "#machines/web-2").await;
+    browser.wait_for_count("table.machines a", 1).await;
+    browser.click("table.machines a").await;
+    confirm(&browser, "Drain").await;
+    browser.wait_for_text("machine-details", "drained: ordered").await;
+    browser.wait_for_text("headline", "web-2 is drained").await;
+    browser.click_button("Undrain…").await;
+    check_appearance(&browser, "service-drained").await;
+
+    navigate(&browser, "#releases/alice/code").await;
+    shop.push("two", "code");
+    browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
+    browser.wait_for_text("headline", "1 name needs attention · web-2 is drained").await;
+    drop(browser);
+
+    let admin = add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
+    let viewer = add_user_with_token(fleet.server.dir(), "vic", UserRole::Viewer);
+    let browser = sign_in(&fleet, &viewer).await;
+    browser.click("[data-testid='service-row'] a").await;
+    browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
+    browser.wait_for_text("service-change", "alice/env v1").await;
+    browser.wait_until(&format!("return !/Restart|Roll back|Undrain|Hold/.test({BUTTONS})")).await;
+    drop(browser);
+
+    let browser = sign_in(&fleet, &admin).await;
+    browser.click("[data-testid='service-row'] a").await;
+    browser.wait_for_text("blockage", "Hold web-2…").await;
+    check_appearance(&browser, "service-blocked").await;
+    confirm(&browser, "Undrain web-2").await;
+    browser.wait_for_text("service-status", HEALTHY).await;
+    wait_for_content(&shop.workspace.path("web-10/code/page"), "two").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sick_or_absent_machine_is_one_problem() {
+    let fleet = Fleet::cluster(0, &[]);
+    let mut shop = Shop::start(&fleet).await;
+    shop.push("two", "code --wait 1m");
+    let browser = Browser::open(&format!("{}/ui/#problems", fleet.url)).await;
+    shop.workspace.write("sick-web-10", "");
+    browser.wait_until("return document.title == 'web-10 is unhealthy · Problems · Grapevine'").await;
+    browser.wait_for_text("problem", "affects alice/code, alice/env").await;
+    browser.wait_for_count("[data-testid='problem']", 1).await;
+    browser.click("[data-testid='problem'] a").await;
+    browser.wait_for_text("machine-details", "web-10").await;
+
+    navigate(&browser, "#releases/alice/code").await;
+    browser.wait_for_text("concerned", "View web-10").await;
+    browser.wait_for_text("release-history", "Unhealthy on 1 of 2").await;
+    assert_eq!(browser.eval(&format!("return /Roll back to/.test({BUTTONS})")).await.unwrap(), false);
+
+    browser.open_view("releases").await;
+    shop.workspace.run("machines hold web-10");
+    browser.wait_for_text("service-row", "✕ Unhealthy on 1 held machine").await;
+    check_appearance(&browser, "service-sick").await;
+    fs::remove_file(shop.workspace.path("sick-web-10")).unwrap();
+    shop.workspace.run("machines unhold web-10");
+    browser.wait_for_text("service-row", HEALTHY).await;
+
+    shop.machines[1].stop();
+    browser.wait_for_text("release-row", "Live on 1 of 2 machines; 1 stopped").await;
+    browser.wait_for_count("table.releases strong[data-tone='wait']", 3).await;
+    browser.wait_for_text("releases", "Needs attention 2").await;
+    browser.wait_until("return document.title == 'web-10 is stopped · Releases · Grapevine'").await;
+    shop.push("three", "code --now");
+    browser.open_view("machines").await;
+    browser.wait_for_text("rollouts", "1 of 2 machines done, 1 stopped").await;
+    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+}
