@@ -2,6 +2,7 @@
 
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::order::DrainState;
 use leptos::prelude::*;
 use shared::format::{age, counted, printable};
 use shared::ids::PeerId;
@@ -153,6 +154,9 @@ fn version(machine: &MachineOut) -> Option<String> {
 fn files(machine: &MachineOut) -> (&'static str, String) {
     match (machine.files_behind, machine.files_failed) {
         (None, _) => ("idle", "unknown".to_owned()),
+        (Some(_), 0) if machine.drain.as_ref().is_some_and(|drain| drain.state == DrainState::Drained) => {
+            ("wait", "not updated while drained".to_owned())
+        }
         (Some(0), 0) if machine.has_condition(ConditionCode::UnknownName) => ("wait", "name not published".to_owned()),
         (Some(0), 0) if machine.has_condition(ConditionCode::Drift) => ("wait", "modified locally".to_owned()),
         (Some(0), 0) if machine.hold.is_some() => ("wait", "not updated while held".to_owned()),

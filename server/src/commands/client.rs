@@ -30,8 +30,8 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     let mut out = Output::default();
     let matches = match &file {
         Some(file) => match wait.matches(file).await {
-            Err(unknown @ ClientError::Unresolved(_)) if version.is_none() => {
-                let service = wait.service(file).await.map_err(|_no_service| classify(unknown))?;
+            Err(ClientError::Unresolved(problem)) if version.is_none() => {
+                let service = wait.service_instead(file, problem).await.map_err(classify)?;
                 return operate::status(&wait, terms, service, json).await;
             }
             found => Some(found.map_err(classify)?),

@@ -329,6 +329,19 @@ async fn healthy_machine_is_not_drained_while_another_is_sick() {
 }
 
 #[tokio::test]
+async fn failed_repair_keeps_the_machine_out() {
+    let fleet = Fleet::open(0, &[]);
+    let site = Site::open(&fleet).await;
+    site.workspace.run("machines drain web-1 --wait 1m");
+    site.workspace.write("web-1/sick", "");
+    site.expect(1, "machines undrain web-1 --wait 1m", "return to service");
+    assert!(site.workspace.path("web-1/drained").exists());
+
+    fs::remove_file(site.workspace.path("web-1/sick")).unwrap();
+    site.workspace.run("status --service shop --wait 1m");
+}
+
+#[tokio::test]
 async fn mistakes_are_refused_before_anything_changes() {
     let fleet = Fleet::open(0, &[]);
     // Without a check, a service has no default policy.
@@ -350,6 +363,7 @@ async fn mistakes_are_refused_before_anything_changes() {
     workspace.refuses("restart shop", "no policy");
     workspace.refuses("restart Shop", "did you mean shop?");
     workspace.refuses("status --service shpo", "did you mean shop?");
+    workspace.refuses("status shpo", "did you mean the service shop?");
     workspace.refuses("machines drain web", "did you mean web-1");
 
     let service: ServiceStatus = workspace.json("status --service shop");

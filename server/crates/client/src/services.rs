@@ -20,11 +20,15 @@ const MAX_SUGGESTIONS: usize = 3;
 /// The worst machines come first, and `--json` has all.
 const MAX_ROWS: usize = 100;
 
-pub(crate) fn unknown(name: &str, known: &[ServiceStatus]) -> ClientError {
+pub(crate) fn closest<'a>(name: &str, known: &'a [ServiceStatus]) -> Vec<&'a str> {
     let mut names: Vec<_> = known.iter().map(|service| service.name.as_str()).collect();
     names.sort_by_cached_key(|other| strsim::damerau_levenshtein(&fold(name), &fold(other)));
     names.truncate(MAX_SUGGESTIONS);
+    names
+}
 
+pub(crate) fn unknown(name: &str, known: &[ServiceStatus]) -> ClientError {
+    let names = closest(name, known);
     let advice = if names.is_empty() {
         format!("{} lists the deployments", Hint::client("machines"))
     } else {

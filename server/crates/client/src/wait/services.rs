@@ -34,6 +34,22 @@ impl Wait<'_> {
         }
     }
 
+    /// Looks for a service after `name` has failed to identify a file, with the message `problem`.
+    ///
+    /// # Errors
+    /// Fails with `problem` and the closest services.
+    pub async fn service_instead(&self, name: &str, problem: String) -> Result<ServiceStatus, ClientError> {
+        if let Ok(service) = self.retry(|| self.client.service(name)).await {
+            return Ok(service);
+        }
+
+        let known = self.client.services().await.unwrap_or_default();
+        Err(ClientError::Unresolved(match services::closest(name, &known).as_slice() {
+            [] => problem,
+            names => format!("{problem}, or did you mean the service {}?", names.join(" or ")),
+        }))
+    }
+
     /// Waits until the service is live, also through failures. Passes each change to `show`.
     ///
     /// # Errors

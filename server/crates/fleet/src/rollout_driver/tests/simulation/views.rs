@@ -267,8 +267,7 @@ impl Views {
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));
         let states = self.states.iter().filter(|((of, _), _)| *of == index);
-        let is_on_candidate =
-            |peer: &&Peer| peer.status[&index].record.as_ref().is_some_and(|it| it.candidate().is_some());
+        let is_on_candidate = |peer: &&Peer| runs_candidate(peer, index);
         // A machine that waits to leave a failed candidate has failed, whatever becomes of the version.
         let has_failed_trial = |peer: &&Peer| {
             let trial = self.rollouts[index].as_ref().and_then(|rollout| rollout.trials.get(&peer.id));
@@ -294,17 +293,26 @@ impl Views {
             world.peers.iter().map(|it| (it.status[&index].result, is_waiting(&it), works(&it))).collect::<Vec<_>>()
         );
         assert!(failed.abs_diff(recorded as usize) <= stranded && offline == 0, "the history of {index}: {outcome:?}");
-        let mut running: BTreeMap<Version, u32> = BTreeMap::new();
-        // A version that is being retried, or waits to be reverted, is not the live release yet.
-        let runs = |peer: &Peer| {
-            let is_blocked = world.is_blocked(peer, index);
-            let machine = peer.machine();
-            let live = if has_failed(peer) || is_blocked { peer.status[&index].live.first() } else { None };
-            machine.version(index).or(live.map(|live| live.version))
-        };
-        for version in world.peers.iter().filter(|peer| !is_on_candidate(peer)).filter_map(runs) {
-            *running.entry(version).or_default() += 1;
-        }
-        assert_eq!(world.hosts[0].roster.running(&name.file), running, "the running versions of {index}");
+        check_running(world, index, has_failed);
     }
+}
+
+fn runs_candidate(peer: &Peer, index: usize) -> bool {
+    peer.status[&index].record.as_ref().is_some_and(|it| it.candidate().is_some())
+}
+
+fn check_running(world: &World, index: usize, has_failed: impl Fn(&Peer) -> bool) {
+    let name = &world.database.names[index];
+    let mut running: BTreeMap<Version, u32> = BTreeMap::new();
+    // A version that is being retried, or waits to be reverted, is not the live release yet.
+    let runs = |peer: &Peer| {
+        let is_blocked = world.is_blocked(peer, index);
+        let machine = peer.machine();
+        let live = if has_failed(peer) || is_blocked { peer.status[&index].live.first() } else { None };
+        machine.version(index).or(live.map(|live| live.version))
+    };
+    for version in world.peers.iter().filter(|peer| !runs_candidate(peer, index)).filter_map(runs) {
+        *running.entry(version).or_default() += 1;
+    }
+    assert_eq!(world.hosts[0].roster.running(&name.file), running, "the running versions of {index}");
 }
