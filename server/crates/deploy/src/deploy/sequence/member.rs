@@ -98,8 +98,9 @@ impl<H: Host> Member<H> {
         self.life == Life::Running && self.loaded.is_ok()
     }
 
-    pub(super) fn timers(&self) -> [u64; 4] {
-        [self.pursuit.inspection_ms, self.pursuit.retry.due_ms, self.recovery.due_ms, self.participation.deadline_ms]
+    pub(super) fn timers(&self) -> [u64; 5] {
+        let Pursuit { inspection_ms, ties_due_ms, retry, .. } = &self.pursuit;
+        [*inspection_ms, *ties_due_ms, retry.due_ms, self.recovery.due_ms, self.participation.deadline_ms]
     }
 
     /// Returns whether the releases are those of another name that had this path.

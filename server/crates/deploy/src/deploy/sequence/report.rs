@@ -51,9 +51,12 @@ impl<H: Host> Sequence<H> {
     /// other would repeat its failure, again and again. So each needs the next, in a ring.
     fn prerequisites(&self, id: Id) -> Vec<Id> {
         let is_new = |id: &Id| self.asked(*id).is_some_and(|(part, _)| part.duty.is_none());
-        let Some(Want { mut after, has_failed, .. }) = Some(id).filter(is_new).and_then(|id| self.want(id)) else {
+        let Some(Want { mut after, beside, has_failed, .. }) = Some(id).filter(is_new).and_then(|id| self.want(id))
+        else {
             return Vec::new();
         };
+        // Without its own change, such a name may go back.
+        after.extend(beside.into_iter().filter(is_new));
         if has_failed {
             after.extend(self.ids().skip(id.0 + 1).chain(self.ids().take(id.0)).find(is_new));
         }

@@ -60,7 +60,7 @@ impl<H: Host> Sequence<H> {
             || (state.partners.is_empty() && self[id].current().is_some_and(|it| Some(it.content) == latest.content));
         let may_have_sets = || {
             seen.orders.pacing == Pacing::Sets
-                && self.is_counted()
+                && (self.is_counted() || (self.state.slot.is_some() && seen.orders.latest.is_some()))
                 && !self.is_one_run
                 && self.members.iter().any(|other| other.key != *key)
         };
@@ -100,8 +100,13 @@ impl<H: Host> Sequence<H> {
 
     /// Adds what `want` needs. Returns `None` until all of that is on the machine.
     pub(super) fn tie(&self, id: Id, mut want: Want) -> Option<Want> {
-        // A service that serves nobody must not wait for a server.
-        want.awaits_ties = self.inquiry(id).is_some() && !matches!(self.standing(), Standing::Exempt(_));
+        // A fleet that is down must not depend on a server for its fix.
+        let may_guess = || {
+            self.round_ms >= self[id].pursuit.ties_due_ms
+                && self.state.slot.is_none()
+                && matches!(self.standing(), Standing::Exempt(_))
+        };
+        want.awaits_ties = self.inquiry(id).is_some() && !may_guess();
 
         if self.is_granted(id) {
             let attempt = |id: Id| Some((self[id].participation.rollout(), self.grant(id)?.attempt));
@@ -135,8 +140,9 @@ impl<H: Host> Sequence<H> {
     /// A trial returns to an unaccepted first release. It must not if that one's partner would return to an earlier release.
     pub(super) fn drop_tied_bases(&mut self, moves: &[Move]) {
         let has_way_back = |it: &Partner| self[it.id].state.releases.live.is_some() || self.is_moving(it.id);
+        let is_first = |it: &Member<H>| it.unproven().is_some() && it.base().is_none();
         let is_due =
-            |id: &Id| self.is_granted(*id) && !self[*id].has_run() && self.partners(*id).iter().any(has_way_back);
+            |id: &Id| self.is_granted(*id) && is_first(&self[*id]) && self.partners(*id).iter().any(has_way_back);
         for id in moves.iter().filter(|it| it.duty.is_none()).map(|it| it.id).filter(is_due).collect::<Vec<_>>() {
             let releases = &mut self[id].state.releases;
             releases.previous = releases.pending.take();

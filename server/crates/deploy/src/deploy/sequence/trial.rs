@@ -43,7 +43,7 @@ impl Participation {
             Progress::Failed(Failure { expired, .. }) => expired.unwrap_or(0),
             Progress::Preparing | Progress::Ready { .. } | Progress::Ended => 0,
         };
-        let has_left = matches!(progress, Progress::Failed(Failure { expired: None, .. }));
+        let has_left = matches!(progress, Progress::Failed(Failure { expired: None, .. }) | Progress::Ended);
         Self {
             report: Some(TrialReport { file: file.clone(), rollout, progress }),
             last_attempt,
@@ -52,10 +52,10 @@ impl Participation {
         }
     }
 
-    /// Keeps the failure of an earlier sequence, whose grant the server no longer counts.
+    /// Keeps the end of an earlier sequence's trial, whose grant the server no longer counts.
     pub(super) fn after(former: Option<TrialReport>) -> Self {
-        let failed = former.filter(|it| matches!(it.progress, Progress::Failed(_)));
-        failed.map(|it| Self::new(&it.file, it.rollout, it.progress)).unwrap_or_default()
+        let spent = former.filter(|it| is_spent(&it.progress));
+        spent.map(|it| Self::new(&it.file, it.rollout, it.progress)).unwrap_or_default()
     }
 
     pub(super) fn rollout(&self) -> RolloutId {
@@ -229,9 +229,8 @@ impl<H: Host> Sequence<H> {
         let Member { participation, seen, .. } = &self[id];
         let used = participation.last_attempt.saturating_sub(participation.setback.is_some().into());
         // Suppose that a trial fails and returns its slot, and the name then moves. The new path still sees that grant.
-        let has_spent_it = |twin: &Participation| {
-            twin.rollout() == participation.rollout() && matches!(twin.progress(), Some(Progress::Failed(_)))
-        };
+        let has_spent_it =
+            |twin: &Participation| twin.rollout() == participation.rollout() && twin.progress().is_some_and(is_spent);
         // The server withdraws the grant of a name whose former path is leaving the rollout.
         let can_try = self[id].offer().is_some()
             && self.missing(id).is_empty()
@@ -385,6 +384,10 @@ impl<H: Host> Sequence<H> {
             self[id].participation.set_progress(progress);
         }
     }
+}
+
+fn is_spent(progress: &Progress) -> bool {
+    matches!(progress, Progress::Failed(_) | Progress::Ended)
 }
 
 pub(super) fn headline(message: &str) -> &str {

@@ -30,6 +30,7 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Durat
 pub(super) const OUTAGE_BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_secs(10) };
 /// Each attempt to stop a service drains it.
 const STOP_BACKOFF: Backoff = Backoff { first: Duration::from_mins(1), longest: Duration::from_mins(5) };
+const TIES_PATIENCE_MS: u64 = 5000;
 /// Shortest pause between searches for drift.
 const DRIFT_INTERVAL_MS: u64 = 30_000;
 /// The pause is also at least this multiple of the time that the last search took.
@@ -51,6 +52,8 @@ pub(super) struct Pursuit {
     pub(super) retry: Retry,
     /// When to compare the live release with the version. 0 until that has been done for `goal`.
     pub(super) inspection_ms: u64,
+    /// When a service that needs no slot stops waiting to hear whether `goal` is part of a set.
+    pub(super) ties_due_ms: u64,
     pub(super) drift: Option<Drift>,
     /// Why a file that another release has changed through a hard link is not restored yet.
     pub(super) damage: Option<String>,
@@ -181,6 +184,7 @@ impl<H: Host> Sequence<H> {
             member.pursuit.goal.clone_from(&member.seen.version);
             member.pursuit.restart();
             member.pursuit.is_unchecked = true;
+            member.pursuit.ties_due_ms = member.host.now_ms() + TIES_PATIENCE_MS;
             member.must_prune = true;
             // A failed candidate may have been promoted, and the next trial replaces its record.
             if let Some(rejection) = member.seen.version.as_ref().and_then(|goal| member.rejection(goal)).cloned() {

@@ -572,3 +572,28 @@ fn first_release_that_awaits_a_reload_is_drained() {
 fn failed_late_check_keeps_the_candidate_that_the_live_release_replaced() {
     replay(100_073);
 }
+
+#[test]
+fn holder_that_is_down_waits_for_the_whole_set() {
+    replay(100_191);
+}
+
+#[test]
+fn holder_keeps_sets_whole_after_its_policy_has_gone() {
+    replay(100_277);
+}
+
+#[test]
+fn version_is_not_granted_while_its_partner_would_go_back() {
+    replay(100_112);
+}
+
+#[test]
+fn trial_does_not_return_to_a_first_release_without_its_partner() {
+    replay(100_240);
+}
+
+#[test]
+fn new_definition_does_not_reuse_the_grant_of_a_withdrawn_candidate() {
+    replay(100_042);
+}
