@@ -285,29 +285,39 @@ impl Situation {
             Mode::Ending | Mode::Held => return None,
         }
 
-        let is_early = |want: &Want| want.origin == Origin::Early && want.after.is_empty();
-        if let Some((id, _)) = self.names().find(|(_, name)| name.want.as_ref().is_some_and(is_early)) {
-            return Some((Permit::Incomplete, vec![Move { id, duty: None }]));
+        if let Some(moves) = self.early_links() {
+            return Some((Permit::Incomplete, moves));
         }
 
         let is_free = |name: &Name| is_own(name) || (exemption.is_some() && self.may_change(name));
         let is_trial = |name: &Name| name.comes_from(Origin::Trial) && self.may_change(name);
         if self.names.iter().any(is_trial) {
             let needed = self.needed_by(&is_trial);
-            return attempt(Permit::Trial, &|name| is_free(name) || needed.iter().any(|it| std::ptr::eq(*it, name)));
+            return attempt(Permit::Trial, &|name| {
+                is_free(name) || needed.iter().any(|(_, it)| std::ptr::eq(*it, name))
+            });
         }
         let permit = if is_unfinished { Permit::Unfinished } else { exemption.unwrap_or(Permit::Unfinished) };
         attempt(permit, &is_free).or_else(|| self.granted())
     }
 
+    /// Returns the fewest names that can be linked before the service has all. Any later name may start it, so a set stays whole.
+    fn early_links(&self) -> Option<Vec<Move>> {
+        let early = self.names.iter().filter(|name| name.comes_from(Origin::Early));
+        let groups = early.map(|name| self.needed_by(&|it| std::ptr::eq(it, name)));
+        let group =
+            groups.filter(|group| group.iter().all(|(_, it)| it.comes_from(Origin::Early))).min_by_key(Vec::len)?;
+        Some(group.into_iter().map(|(id, _)| Move { id, duty: None }).collect())
+    }
+
     /// Returns the names in `scope`, and all that their new releases wait for.
-    fn needed_by(&self, scope: &dyn Fn(&Name) -> bool) -> Vec<&Name> {
+    fn needed_by(&self, scope: &dyn Fn(&Name) -> bool) -> Vec<(Id, &Name)> {
         let (mut needed, mut others): (Vec<_>, Vec<_>) = self.names().partition(|(_, name)| scope(name));
         let waits_for = |name: &Name, id: &Id| name.want.as_ref().is_some_and(|want| want.after.contains(id));
         while let Some(next) = others.iter().position(|(id, _)| needed.iter().any(|(_, name)| waits_for(name, id))) {
             needed.push(others.remove(next));
         }
-        needed.into_iter().map(|(_, name)| name).collect()
+        needed
     }
 
     /// A grant counts only while the service still wants what it asked for.
@@ -351,8 +361,7 @@ impl Situation {
     fn moves(&self, scope: &dyn Fn(&Name) -> bool, is_chosen: &dyn Fn(Id, &Want) -> bool) -> Vec<Move> {
         let wants =
             self.names().filter(|(_, name)| scope(name)).filter_map(|(id, name)| Some((id, name.want.as_ref()?)));
-        let mut taken: Vec<_> =
-            wants.filter(|(id, want)| want.origin != Origin::Early && is_chosen(*id, want)).collect();
+        let mut taken: Vec<_> = wants.filter(|(id, want)| is_chosen(*id, want)).collect();
         let has_duty = |name: &Name| name.duty.is_some() && scope(name);
 
         while !taken.is_empty() || self.names.iter().any(has_duty) {
@@ -364,7 +373,14 @@ impl Situation {
             let lacks_any = |want: &Want| {
                 want.after.iter().any(|id| !is_taken(*id)) || want.beside.iter().any(|id| goes_back(&moves, *id))
             };
-            let Some(lacking) = taken.iter().position(|(_, want)| lacks_any(want)) else { return moves };
+            // An early version only comes along with the one that starts the service.
+            let is_needed = |id: &Id| {
+                taken.iter().any(|(_, it)| it.after.contains(id))
+                    && taken.iter().any(|(_, it)| it.origin != Origin::Early)
+            };
+            let must_stay =
+                |(id, want): &(Id, &Want)| lacks_any(want) || (want.origin == Origin::Early && !is_needed(id));
+            let Some(lacking) = taken.iter().position(must_stay) else { return moves };
             taken.remove(lacking);
         }
         Vec::new()

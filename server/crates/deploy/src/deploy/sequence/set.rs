@@ -12,7 +12,7 @@ use shared::wire::deployment::Release;
 use shared::wire::status::NameKey;
 
 use crate::deploy::sequence::host::{Goal, Host};
-use crate::deploy::sequence::planner::{Duty, Move, Origin, Partner, Standing, Want};
+use crate::deploy::sequence::planner::{Duty, Move, Partner, Standing, Want};
 use crate::deploy::sequence::{Id, Member, Sequence};
 
 impl<H: Host> Member<H> {
@@ -60,7 +60,7 @@ impl<H: Host> Sequence<H> {
             || (state.partners.is_empty() && self[id].current().is_some_and(|it| Some(it.content) == latest.content));
         let may_have_sets = || {
             seen.orders.pacing == Pacing::Sets
-                && (self.is_counted() || (self.state.slot.is_some() && seen.orders.latest.is_some()))
+                && (self.is_counted() || (self.state.slot.is_some() && !self.is_paced()))
                 && !self.is_one_run
                 && self.members.iter().any(|other| other.key != *key)
         };
@@ -119,10 +119,10 @@ impl<H: Host> Sequence<H> {
         for (other, version) in self.unmet_ties(id) {
             if self[other].unaccepted_rank() >= Some(version) {
                 want.beside.push(other);
-            } else if !self.can_reach(other, version) {
-                return None;
-            } else if want.origin != Origin::Early {
+            } else if self.can_reach(other, version) {
                 want.after.push(other);
+            } else {
+                return None;
             }
         }
         Some(want)

@@ -597,3 +597,13 @@ fn trial_does_not_return_to_a_first_release_without_its_partner() {
 fn new_definition_does_not_reuse_the_grant_of_a_withdrawn_candidate() {
     replay(100_042);
 }
+
+#[test]
+fn third_name_does_not_start_the_service_with_half_of_a_set() {
+    replay(100_474);
+}
+
+#[test]
+fn set_with_after_can_start_a_service() {
+    replay(100_682);
+}
