@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 
 use crate::deploy::sequence::host::{Fault, Host};
-use crate::deploy::sequence::planner::{Found, Standing};
+use crate::deploy::sequence::planner::{Duty, Found, Standing};
 use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::hook::Step;
 
@@ -292,7 +292,9 @@ impl<H: Host> Sequence<H> {
     pub(super) fn review_checks(&mut self) {
         // No result will come, as when something else has taken the symlink's place.
         let awaits_result = (self.is_starting || self.state.slot.is_some()) && !self.state.maintenance.is_active();
-        if awaits_result && self.running_checks().next().is_none() {
+        // A first start that a new definition has interrupted has not failed.
+        let will_start = |id: Id| !self.is_starting && self.is_changing(id) && self.duty(id) == Some(Duty::Reload);
+        if awaits_result && self.running_checks().next().is_none() && !self.ids().any(will_start) {
             self.give_up();
         }
 

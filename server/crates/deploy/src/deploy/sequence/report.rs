@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::{Activity, Content, Health};
 use grapevine_control::wire::slot::{Change, NameReport, Outage, Proof, ServiceReport};
 use grapevine_control::wire::trial::Progress;
@@ -63,6 +64,12 @@ impl<H: Host> Sequence<H> {
         after
     }
 
+    /// Returns a partner that needs a slot before the release of `id`, which has passed, can be accepted.
+    fn queued_partner(&self, id: Id) -> Option<QualifiedName> {
+        let partner = self.partners(id).into_iter().find(|it| self.asked(it.id).is_some())?;
+        self.passed(id).map(|_| self[partner.id].target.name().clone())
+    }
+
     fn report_service(&self, read: &[Id]) -> ServiceReport {
         let name = |id: Id| {
             let member = &self[id];
@@ -120,7 +127,8 @@ impl<H: Host> Sequence<H> {
             && member.recovery.problem.is_none()
             && health <= Health::Unknown;
         let is_waiting = self.asked(id).is_none() && member.activity == Activity::Idle;
-        let of_set = || self.due_version(id).and_then(|_| self.awaited_member(id, false));
+        let of_set =
+            || self.due_version(id).map_or_else(|| self.queued_partner(id), |_| self.awaited_member(id, false));
         let awaited = if is_waiting { self.awaited(id).first().cloned().or_else(of_set) } else { None };
 
         Report {
@@ -230,7 +238,9 @@ impl<H: Host> Sequence<H> {
                 return if is_final { failure("a candidate runs instead".to_owned()) } else { None };
             }
             Some(_) => true,
-            None if !self.missing(id).is_empty() => member.linked().is_some_and(has_content),
+            None if !self.missing(id).is_empty() => {
+                member.leaving.is_none() && member.linked().is_some_and(has_content)
+            }
             // Being linked was a success only while the service could not start.
             None if !member.has_run() && self.asked(id).is_some() => return outcome(None),
             // A check that has never passed reverts nothing, but the soak cannot end either.

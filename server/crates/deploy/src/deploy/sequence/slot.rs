@@ -64,7 +64,9 @@ impl<H: Host> Sequence<H> {
     /// in use, and it must not continue its change beside web-2.
     pub(super) async fn recall_slot(&mut self) {
         let until_ms = self.now_ms() + millis(scaled(RECALL));
-        while (self.lacks_orders() || (self.is_slot_in_doubt() && !self.has_new_mark()))
+        // The end of a drain arrives after the mark that revokes its slot.
+        let is_settled = |it: &Self| it.has_new_mark() && (it.has_heard() || !it.state.maintenance.is_active());
+        while (self.lacks_orders() || (self.is_slot_in_doubt() && !is_settled(self)))
             && self.now_ms() < until_ms
             && !self[Id(0)].seen.is_stopping
         {

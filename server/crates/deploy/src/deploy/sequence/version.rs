@@ -320,7 +320,8 @@ impl<H: Host> Sequence<H> {
         if self.round_ms < member.pursuit.retry.due_ms || (!is_early && self.family(id).any(is_downloading)) {
             return None;
         }
-        let may_join = |other: &Id| !self[*other].seen.is_unsettled || self.needs(id, false).contains(other);
+        let is_tied = |other: Id| self.needs(id, false).contains(&other) || self.needs(other, false).contains(&id);
+        let may_join = |other: &Id| !self[*other].seen.is_unsettled || is_tied(*other);
         let companion = |name| self.ids().filter(|it| self[*it].target.name() == name).find(may_join);
         let after = self.awaited(id).iter().map(companion).collect::<Option<_>>()?;
         self.tie(

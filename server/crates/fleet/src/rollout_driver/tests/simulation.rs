@@ -607,3 +607,28 @@ fn third_name_does_not_start_the_service_with_half_of_a_set() {
 fn set_with_after_can_start_a_service() {
     replay(100_682);
 }
+
+#[test]
+fn first_start_does_not_fail_because_its_definition_changes() {
+    replay(100_000);
+}
+
+#[test]
+fn fix_brings_the_tied_name_that_comes_after_it() {
+    replay(100_723);
+}
+
+#[test]
+fn machine_that_was_forgotten_while_drained_does_not_drain_again() {
+    replay(100_767);
+}
+
+#[test]
+fn promoted_member_names_the_partner_that_it_waits_for() {
+    replay(100_877);
+}
+
+#[test]
+fn member_that_is_about_to_be_unlinked_is_not_done() {
+    replay(100_893);
+}

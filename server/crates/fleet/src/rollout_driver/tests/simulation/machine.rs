@@ -383,6 +383,8 @@ impl Machine {
             self.account =
                 Account { pace, slot, has_failed: self.offline_ms + GRANT_MS > self.now_ms, taken_out_ms: None };
         }
+        // A trial gives a machine that is still out a slot with another number.
+        self.account.slot = slot;
     }
 
     /// Fails now and then, but only for a service that is ill.
