@@ -111,7 +111,8 @@ impl<H: Host> Sequence<H> {
 
     fn report(&self, id: Id, budget_ms: u64) -> Report {
         let member = &self[id];
-        let rollout = member.state.trial.as_ref().filter(|it| member.link.leads_to(&it.release)).map(|it| it.rollout);
+        // Until a late check has passed, the symlink may still lead to an earlier candidate.
+        let rollout = member.state.trial.as_ref().filter(|_| member.linked() != member.base()).map(|it| it.rollout);
         let health = self.health(id);
         let mut trial = member.participation.report.clone();
         if health != Health::Passed

@@ -117,7 +117,7 @@ impl<H: Host> Sequence<H> {
         }
 
         for (other, version) in self.unmet_ties(id) {
-            if self[other].unaccepted_rank() >= Some(version) {
+            if self[other].unaccepted_rank() >= Some(version) && self[other].leaving != Some(Duty::Revert) {
                 want.beside.push(other);
             } else if self.can_reach(other, version) {
                 want.after.push(other);
@@ -135,6 +135,18 @@ impl<H: Host> Sequence<H> {
             self[other].unaccepted_rank() < Some(version) && !(is_candidate && comes_along(other, version))
         };
         self.unmet_ties(id).into_iter().find(is_awaited).map(|(other, _)| self[other].target.name().clone())
+    }
+
+    /// Ends a granted trial that needs a version which cannot be prepared. It would otherwise hold up its rollout for good.
+    pub(super) fn fail_tied_trial(&mut self, id: Id) {
+        let problem = |other: Id| Some((self[other].target.name(), self[other].pursuit.retry.problem.as_ref()?));
+        let needed = if self.is_granted(id) { self.want(id).unwrap_or_default().after } else { Vec::new() };
+        let mut versions = needed.into_iter().filter(|other| !self.is_granted(*other) && self.want(*other).is_none());
+
+        if let Some((name, problem)) = versions.find_map(problem) {
+            let reason = format!("it needs the latest version of {name}, which has failed: {problem}");
+            self[id].fail_trial(&reason, None);
+        }
     }
 
     /// A trial returns to an unaccepted first release. It must not if that one's partner would return to an earlier release.

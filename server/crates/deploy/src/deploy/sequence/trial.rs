@@ -354,6 +354,7 @@ impl<H: Host> Sequence<H> {
 
     /// Follows the name's newest rollout, and reports whether its candidate is ready.
     pub(super) fn review_offer(&mut self, id: Id) {
+        self.fail_tied_trial(id);
         let member = &mut self[id];
         let participant = member.seen.participant.clone();
         let rollout = participant.rollout();

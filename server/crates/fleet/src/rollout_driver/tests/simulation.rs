@@ -632,3 +632,13 @@ fn promoted_member_names_the_partner_that_it_waits_for() {
 fn member_that_is_about_to_be_unlinked_is_not_done() {
     replay(100_893);
 }
+
+#[test]
+fn earlier_candidate_is_not_reported_as_a_version_during_a_late_check() {
+    replay(100_984);
+}
+
+#[test]
+fn trial_fails_if_its_tied_version_cannot_be_prepared() {
+    replay(101_044);
+}
