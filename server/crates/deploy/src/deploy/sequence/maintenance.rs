@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use crate::deploy::sequence::health::Check;
 use crate::deploy::sequence::host::Host;
-use crate::deploy::sequence::planner::Permit;
+use crate::deploy::sequence::planner::{Found, Permit};
 use crate::deploy::sequence::version::{OUTAGE_BACKOFF, Retry};
 use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::deploy::target::Source;
@@ -34,12 +34,15 @@ impl<H: Host> Sequence<H> {
             && !self.ids().any(|id| self.is_granted(id))
     }
 
-    /// Returns the deployment that asks for the slot, if a drain is due and Grapevine may have started the service.
+    /// Returns the deployment that asks for the slot, if a drain is due and the service may have users.
     pub(super) fn drain_bearer(&self) -> Option<Id> {
         let may_have_users = |id: &Id| {
             let member = &self[*id];
+            let check = &self[member.check];
+            let has_served =
+                check.record.proven.is_some() || (member.target.has_health() && check.found >= Found::Healthy);
             member.target.source != Source::ConfigFrom
-                && (member.has_run() || (member.is_in_use() && self.missing(*id).is_empty()))
+                && (member.has_run() || (member.is_in_use() && (has_served || self.missing(*id).is_empty())))
         };
         if self.is_maintenance_due() { self.ids().find(may_have_users) } else { None }
     }

@@ -642,3 +642,8 @@ fn earlier_candidate_is_not_reported_as_a_version_during_a_late_check() {
 fn trial_fails_if_its_tied_version_cannot_be_prepared() {
     replay(101_044);
 }
+
+#[test]
+fn service_that_serves_before_it_has_all_names_is_drained() {
+    replay(101_134);
+}
