@@ -185,7 +185,7 @@ pub enum Command {
     #[command(after_help = "The first failure halts the other machines. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine restart shop --wait 10m")]
     Restart(Restart),
-    /// List the machines in a server's roster, or hold, drain or forget one.
+    /// List a server's machines, or hold, drain or forget one.
     #[command(after_help = "Examples:\n  \
         grapevine machines\n  \
         grapevine machines --json --url https://files.example.com")]

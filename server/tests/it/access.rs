@@ -46,7 +46,9 @@ fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
         UserRole::User => {
             is_health
                 || (reads && path != "/recording")
-                || ["/checks", "/files", "/names", "/policies", "/shares"].iter().any(|own| path.starts_with(own))
+                || ["/checks", "/files", "/names", "/policies", "/services", "/sets", "/shares"]
+                    .iter()
+                    .any(|own| path.starts_with(own))
         }
         UserRole::Viewer => is_health || reads,
         UserRole::Monitor => is_health,

@@ -97,6 +97,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("user-header", "remote-user"),
     ("version", "7"),
     ("wait", "2m"),
+    ("with", "key=key.pem"),
     ("zone", "eu-1"),
     ("downloads", "dist"),
     ("notify", "https://chat.example/hooks/secret"),
@@ -236,7 +237,7 @@ fn collect(command: &clap::Command, args: &[String], flags: &mut Vec<Flag>) {
             flag.others = needed.flat_map(|other| other.to_args(&other.sample())).collect();
             let companions = match flag.full_name().as_str() {
                 "diff --to" => &["3"][..],
-                "promote --version" => &[],
+                "promote --version" | "status --service" | "restart --service" => &[],
                 _ => COMPANIONS.iter().find(|(name, _)| *name == flag.name()).map_or(&[][..], |(_, args)| args),
             };
             flag.others.extend(companions.iter().map(|arg| (*arg).to_owned()));

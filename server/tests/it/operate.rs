@@ -26,7 +26,7 @@ cd "$(dirname "$0")/$2" || exit
 row() { curl -fsS --noproxy '*' "http://127.0.0.1:$4/stats;csv" | grep "^site,$2,"; }
 case $1 in
     supervise) while :; do "$3" -p "$PWD" -c nginx.conf -e error.log; sleep 0.2; done ;;
-    drain) touch drained; until row "$@" | grep -q "^site,$2,0,0,0,.*,DOWN"; do sleep 0.05; done ;;
+    drain) touch drained; until row "$@" | grep -q "^site,$2,0,0,0,.*,DOWN"; do [ -e ../step ] || exit; sleep 0.05; done ;;
     undrain) rm -f drained ;;
     reload)
         echo "$2" >>../reloads

@@ -61,6 +61,8 @@ fn is_allowed(method: &str, path: &str) -> bool {
         "post /files/{id}/promote",
         "post /files/{id}/retry",
         "post /files/{id}/rollback",
+        "post /services/{name}/restart",
+        "post /sets",
     ];
     (method == "get" && !is_for_admins) || writes.contains(&format!("{method} {path}").as_str())
 }

@@ -58,7 +58,7 @@ async fn deployments_are_added_changed_and_removed() {
     operator.push("blog", "post", "", 0);
     operator.reload(&web, &shop.replace("alice/shop", "alice/blog"));
     operator.wait_for_page("web-1/shop", "post").await;
-    operator.wait_for_output("status shop", "1 skipped").await;
+    operator.wait_for_output("status shop", "no longer deployed on any machine").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

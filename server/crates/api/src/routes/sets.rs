@@ -32,7 +32,7 @@ use crate::{AppState, publishing};
 ///
 /// First upload each with `PUT /names/{name}?for_set=true`. The set gets one rollout and one restart per machine, and all
 /// of it is published or none. It needs a policy, and the right to publish every name. Each name keeps its readers.
-#[utoipa::path(post, path = "/sets", tag = "names", security(("user" = [])),
+#[utoipa::path(post, path = "/sets", tag = "names", operation_id = "publish_set", security(("user" = [])),
     params(("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat")),
     request_body = SetIn,
     responses(

@@ -346,7 +346,7 @@ fn random_operations_and_faults_break_no_promise() {
 fn rules_of_release_0_5_0_break_the_limit() {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let _clock = runtime.enter();
-    for (rule, seed) in [(OldRule::FailedCheckNeedsNoSlot, 35), (OldRule::FailureReturnsTheSlot, 11)] {
+    for (rule, seed) in [(OldRule::FailedCheckNeedsNoSlot, 102), (OldRule::FailureReturnsTheSlot, 22)] {
         // Any change of the product reshuffles a seed, so the search only begins there.
         let breaks_limit = |seed| {
             let panic = catch_unwind(AssertUnwindSafe(|| run(seed, Some(rule), &runtime))).err();
