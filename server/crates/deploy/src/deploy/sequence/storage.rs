@@ -26,8 +26,14 @@ impl<H: Host> Member<H> {
         });
     }
 
+    /// Returns the revisions in which it has failed, if its definition has changed since.
+    fn redefined_revisions(&self) -> &[u64] {
+        let is_redefined = self.state.rejected.as_ref().is_some_and(|it| it.configuration != self.target.fingerprint());
+        if is_redefined { &self.state.rejected_revisions } else { &[] }
+    }
+
     /// Forgets what does not apply to this definition, and finds the steps that a crash may have cut short.
-    fn take_up(&mut self, is_one_run: bool) {
+    fn take_up(&mut self, is_one_run: bool, redefined: &[u64]) {
         let fingerprint = self.target.fingerprint();
         let has_other_name = self.has_other_name();
         let state = &mut self.state;
@@ -36,8 +42,11 @@ impl<H: Host> Member<H> {
             state.policy = None;
             state.made = None;
         }
-        // A rejection belongs to the content and the definition together.
-        if has_other_name || state.rejected.as_ref().is_none_or(|it| it.configuration != fingerprint) {
+
+        // A rejection belongs to the content and the definition together. Suppose that a new key has failed beside settings with
+        // a wrong `mode`. If the key stayed rejected, it would fail the fleet configuration that corrects the mode.
+        let has_lapsed = state.rejected_revisions.last().is_some_and(|revision| redefined.contains(revision));
+        if has_other_name || has_lapsed || state.rejected.as_ref().is_none_or(|it| it.configuration != fingerprint) {
             state.rejected = None;
             state.failed_turn = None;
         }
@@ -102,12 +111,13 @@ impl<H: Host> Sequence<H> {
         // A name that is added again remembers a pass from before its removal, which says nothing about a failing service.
         let continued = self.members.iter().filter(|it| it.life == Life::Redefined && it.is_in_use());
         let is_failing = continued.map(|it| it.state.passed_check.is_none()).min() == Some(true);
+        let redefined: Vec<_> = self.members.iter().flat_map(Member::redefined_revisions).copied().collect();
 
         for &id in new {
             if is_failing {
                 self[id].state.passed_check = None;
             }
-            self[id].take_up(is_one_run);
+            self[id].take_up(is_one_run, &redefined);
             self[id].life = Life::Running;
             self.recall_trial(id);
             if let Some(stored) = if is_legacy { self.convert(id) } else { self[id].state.service.clone() } {
