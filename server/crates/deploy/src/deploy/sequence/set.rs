@@ -16,6 +16,10 @@ use crate::deploy::sequence::planner::{Duty, Move, Partner, Standing, Want};
 use crate::deploy::sequence::{Id, Member, Sequence};
 
 impl<H: Host> Member<H> {
+    fn ties(&self) -> &[Tie] {
+        self.seen.orders.ties.as_ref().map_or(&[], |(_, ties)| ties)
+    }
+
     /// Returns the current release if the machine may still go back from it.
     fn unaccepted(&self) -> Option<&Release> {
         self.state.trial.as_ref().map(|trial| &trial.release).or(self.unproven())
@@ -55,8 +59,8 @@ impl<H: Host> Sequence<H> {
     pub(super) fn inquiry(&self, id: Id) -> Option<Version> {
         let Member { seen, state, key, .. } = &self[id];
         let latest = seen.latest.as_ref()?;
-        let is_known = state.releases.live.as_ref().is_some_and(|live| live.version >= latest.version)
-            || seen.orders.ties.as_ref().is_some_and(|(answered, _)| *answered >= latest.version)
+        let is_answered = seen.orders.ties.as_ref().is_some_and(|(answered, _)| *answered >= latest.version);
+        let is_in_place = state.releases.live.as_ref().is_some_and(|live| live.version >= latest.version)
             || (state.partners.is_empty() && self[id].current().is_some_and(|it| Some(it.content) == latest.content));
         let may_have_sets = || {
             seen.orders.pacing == Pacing::Sets
@@ -64,7 +68,24 @@ impl<H: Host> Sequence<H> {
                 && !self.is_one_run
                 && self.members.iter().any(|other| other.key != *key)
         };
-        (!is_known && may_have_sets()).then_some(latest.version)
+
+        let matters = || !is_in_place || self.ids().any(|other| self.tied_to(other).any(|it| it == id));
+        (!is_answered && may_have_sets() && matters()).then_some(latest.version)
+    }
+
+    /// Returns the deployments that a due version of `id` is tied to.
+    fn tied_to(&self, id: Id) -> impl Iterator<Item = Id> + use<'_, H> {
+        let ties = if self.due_version(id).is_some() { self[id].ties() } else { &[] };
+        ties.iter().flat_map(move |tie| self.named(tie.name))
+    }
+
+    /// Returns whether another name's latest version shows that a newer version of `id` is on its way.
+    ///
+    /// Suppose that cert v2 and key v2 have failed, and are rolled back. cert v3 arrives first, with the content that the machine
+    /// runs. It is new enough for key v2, but belongs to key v3.
+    fn is_overtaken(&self, id: Id) -> bool {
+        let mut ties = self.tied_to(id).flat_map(|other| self[other].ties());
+        ties.any(|tie| self[id].seen.latest.as_ref().is_some_and(|it| it.file == tie.file && it.version < tie.version))
     }
 
     /// Returns the deployments whose live release is too old for the latest version of `id`, each with the least version.
@@ -78,7 +99,7 @@ impl<H: Host> Sequence<H> {
         };
 
         let mut unmet = Vec::new();
-        for tie in self[id].seen.orders.ties.iter().flat_map(|(_, ties)| ties) {
+        for tie in self[id].ties() {
             unmet.extend(self.named(tie.name).filter(|other| is_unmet(*other, tie)).map(|other| (other, tie.version)));
         }
         unmet
@@ -106,7 +127,10 @@ impl<H: Host> Sequence<H> {
                 && self.state.slot.is_none()
                 && matches!(self.standing(), Standing::Exempt(_))
         };
-        want.awaits_ties = self.inquiry(id).is_some() && !may_guess();
+        want.awaits_ties = self.tied_to(id).chain([id]).any(|it| self.inquiry(it).is_some()) && !may_guess();
+        if self.is_overtaken(id) {
+            return None;
+        }
 
         if self.is_granted(id) {
             let attempt = |id: Id| Some((self[id].participation.rollout(), self.grant(id)?.attempt));
