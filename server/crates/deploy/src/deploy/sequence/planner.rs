@@ -403,7 +403,14 @@ impl Situation {
         }
     }
 
+    /// Another trial is an operator's retry, even if its candidate has failed beside the same versions before.
     fn is_rejected(&self, moves: &[Move]) -> bool {
+        let is_new_trial =
+            |it: &Name| (it.comes_from(Origin::Trial) || it.comes_from(Origin::Admission)) && !it.has_failed();
+        if self.names().any(|(id, name)| is_new_trial(name) && moves.contains(&Move { id, duty: None })) {
+            return false;
+        }
+
         let identity = |(id, name): (Id, &Name)| match moves.iter().find(|it| it.id == id).map(|it| it.duty) {
             Some(None) => name.want.as_ref().map_or(0, |want| want.identity),
             Some(Some(Duty::Revert | Duty::Withdraw)) => name.base,

@@ -290,6 +290,13 @@ fn trial_brings_the_rejected_version_that_its_base_is_tied_to() {
 }
 
 #[test]
+fn retried_trial_repeats_the_revision_in_which_it_has_failed() {
+    let retry = Want { origin: Origin::Trial, after: vec![ENV], ..Want::default() };
+    let behind = serving().wanting(CODE, retry).rejected(ENV, NEW);
+    assert_eq!(plan(&behind), changes(Permit::Trial, &[take(CODE), take(ENV)]));
+}
+
+#[test]
 fn drain_goes_before_a_version_and_then_keeps_the_service_as_it_is() {
     let mut ordered = serving().pushed(ENV).with(CODE, |it| it.duty = Some(Duty::Drain));
     assert_eq!(plan(&ordered), asks(&[duty(CODE, Duty::Drain)]));
