@@ -263,7 +263,7 @@ impl<'a> Gate<'a> {
             |id: &PeerId, service: &ServiceReport| service.request.is_some_and(|it| !answered.contains(&(*id, it)));
         let open = view.active().filter(|(id, _, service)| is_open(id, service));
         let (drains, mut queue): (Vec<_>, Vec<_>) = open.partition(|(.., service)| service.drain_request().is_some());
-        drains.chunk_by(|one, other| one.0 == other.0).for_each(|requests| self.grant_drain(requests));
+        self.grant_drains(&drains);
 
         queue.sort_by_cached_key(|&(id, seen, service)| {
             let observations = || service.names.iter().filter_map(|it| view.observation(id, it.name));

@@ -9,7 +9,7 @@ use crate::rollout::coordinator::Observation;
 use crate::rollout::gate::{Contact, Coordination, Ledger, Seen, View};
 use crate::rollout::trial::TRANSIT_MS;
 use crate::wire::rollout::{Rollout, TrialState};
-use crate::wire::slot::{Cause, Purpose, ServiceReport, Slot};
+use crate::wire::slot::{Cause, Maintenance, Purpose, ServiceReport, Slot};
 use crate::wire::trial::{Progress, progress_in};
 
 /// Ends the slots that have been returned, and records those that machines hold without this ledger's knowledge: the slot
@@ -110,13 +110,22 @@ fn is_returned(
 }
 
 /// Returns a slot for each drained service that has none, because it was down or has been held in the meantime.
+///
+/// It lasts until the service is back. One that fails on its way there is an unhealthy machine like any other, because two
+/// of them would otherwise keep each other from their fix.
 pub(super) fn of_drained(view: &View, now_ms: u64) -> impl Iterator<Item = Slot> {
-    let lacks_slot = |it: &&ServiceReport| {
-        let has_started = it.names.iter().any(|it| it.live.is_some() && !view.configurations.contains(&it.name));
-        it.maintenance.is_active() && it.slot.is_none() && has_started
+    let lacks_slot = |id: &PeerId, it: &ServiceReport| {
+        let has_started = || it.names.iter().any(|it| it.live.is_some() && !view.configurations.contains(&it.name));
+        let is_out = match it.maintenance {
+            Maintenance::None => false,
+            Maintenance::Draining | Maintenance::Drained => true,
+            Maintenance::Ending => it.request.is_none() && !it.names.iter().any(|it| view.is_failing(id, it.name)),
+        };
+        is_out && it.slot.is_none() && has_started()
     };
-    view.machines.iter().filter(|(_, seen)| seen.is_draining).flat_map(move |(id, seen)| {
-        let services = seen.report.services.iter().filter(lacks_slot);
+
+    view.machines.iter().flat_map(move |(id, seen)| {
+        let services = seen.report.services.iter().filter(move |it| lacks_slot(id, it));
         services.map(move |service| new(*id, seen, service, Purpose::Unknown, service.group(), now_ms))
     })
 }

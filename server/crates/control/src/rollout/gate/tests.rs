@@ -9,7 +9,7 @@ use crate::wire::deploy_report::{DeploymentReport, Health};
 use crate::wire::policy::{Policy, Stage};
 use crate::wire::rollout::TrialState;
 use crate::wire::service::{Membership, Presence};
-use crate::wire::slot::{Made, Slot};
+use crate::wire::slot::{Made, Maintenance, Slot};
 use crate::wire::trial::{Candidate, Progress};
 
 const NAMES: [&str; 2] = ["code", "env"];
@@ -534,4 +534,17 @@ fn machines_whose_reloads_have_failed_retry_one_at_a_time() {
 
     assert_eq!(fleet.step(), [2]);
     assert_eq!([fleet.reason(1), fleet.reason(3)], [WaitReason::Halted, WaitReason::Limit]);
+}
+
+#[test]
+fn drained_machine_without_a_slot_counts_until_it_is_back() {
+    let mut fleet = Fleet::new(1, 0);
+    fleet.ask(&[2], CODE, ROLLBACK);
+    for maintenance in [Maintenance::Drained, Maintenance::Ending] {
+        fleet.service(1).maintenance = maintenance;
+        assert_eq!(fleet.step(), NOBODY);
+    }
+
+    fleet.service(1).maintenance = Maintenance::None;
+    assert_eq!(fleet.step(), [2]);
 }
