@@ -53,7 +53,9 @@ impl<H: Host> Sequence<H> {
             member.state.drain = (mark != HoldMark::default()).then_some(mark);
         }
 
-        if self.is_maintenance_due() && self.drain_bearer().is_none() {
+        // A service that ran before Grapevine has users, but no release for `drain` to run in. So its first change goes first.
+        let awaits_release = |it: &Member<H>| it.state.is_adopted && !it.is_in_use() && it.seen.latest.is_some();
+        if self.is_maintenance_due() && self.drain_bearer().is_none() && !self.members.iter().any(awaits_release) {
             self.pause(Maintenance::Drained);
         } else if self.state.maintenance.is_active() && !mark.is_held {
             self.state.maintenance = Maintenance::Ending;
