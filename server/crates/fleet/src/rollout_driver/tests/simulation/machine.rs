@@ -65,7 +65,7 @@ impl Flaw {
 }
 
 /// Until when each fault lasts. None of them stops a running service.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_field_names, reason = "the unit")]
 pub(crate) struct Faults {
     /// `health` fails, as when Prometheus restarts.
