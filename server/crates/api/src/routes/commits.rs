@@ -52,7 +52,7 @@ pub(crate) async fn outcome(
         return Err(ApiError::NotFound);
     }
     let subject = Subject::of(&outcome.file);
-    let mut response = respond(&state, (outcome, subject), identity);
+    let mut response = respond(&state, (outcome, subject), &[], identity);
     if response.status() == StatusCode::CREATED {
         *response.status_mut() = StatusCode::OK;
     }

@@ -90,7 +90,7 @@ pub(crate) async fn upload(
         let new = multipart::receive(&state, &headers, body).await?;
         scope.require(&new.name)?;
         let committed = publishing::commit(&state, request, new.into()).await?;
-        Ok(respond(&state, committed, |published| published.file))
+        Ok(respond(&state, committed, &[], |published| published.file))
     })
     .await
 }
@@ -192,7 +192,7 @@ pub(crate) async fn replace(
         // The policy stays with the file, so a rename would free the name from its stages.
         scope.forbid("rename a file", nfc(&new.name) != nfc(&file.name))?;
         let committed = publishing::commit(&state, request, new.into()).await?;
-        Ok(respond(&state, committed, |published| published.file))
+        Ok(respond(&state, committed, &[], |published| published.file))
     })
     .await
 }
@@ -209,17 +209,9 @@ async fn may_be_retry(state: &AppState, request: &Request, headers: &HeaderMap, 
     multipart::may_contain(headers, latest.size_bytes) && preconditions::for_retried_write(headers, latest).is_some()
 }
 
-/// Responds to a commit. `body` chooses how the route describes a version; a candidate is described alike everywhere.
+/// Responds to a commit, with the `others` of its set. `body` chooses how the route describes a version; a candidate is
+/// described alike everywhere.
 pub(crate) fn respond<T: Serialize>(
-    state: &AppState,
-    committed: (Outcome, Extension<Subject>),
-    body: fn(PublishOut) -> T,
-) -> Response<Body> {
-    respond_with(state, committed, &[], body)
-}
-
-/// Like [`respond`], with the `others` of a set.
-pub(crate) fn respond_with<T: Serialize>(
     state: &AppState,
     (outcome, subject): (Outcome, Extension<Subject>),
     others: &[Outcome],

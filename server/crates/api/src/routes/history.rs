@@ -183,7 +183,7 @@ pub(crate) async fn rollback(
             return Ok(response);
         }
         let committed = publishing::commit(&state, request, Content::Version(version)).await?;
-        Ok(respond(&state, committed, identity))
+        Ok(respond(&state, committed, &[], identity))
     })
     .await
 }

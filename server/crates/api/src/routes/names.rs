@@ -270,7 +270,7 @@ async fn receive_and_publish(
         state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(digest_later(state.clone(), name)));
     }
     announcement.into_iter().for_each(Announcement::committed);
-    Ok(respond(&state, committed, identity))
+    Ok(respond(&state, committed, &[], identity))
 }
 
 /// Computes the SHA-256 of a name's latest version once the machines have it, or seem not to get it.

@@ -82,7 +82,7 @@ pub(crate) async fn promote(
     publishing::run(state, request, headers, async move |state, request, _headers| {
         if let Some(outcome) = state.store.replay_promotion(&request).await? {
             let subject = Subject::of(&outcome.file);
-            return Ok(respond(&state, (outcome, subject), identity));
+            return Ok(respond(&state, (outcome, subject), &[], identity));
         }
         let source = state.store.file(id, name.owner.clone(), version).await?;
         if version.is_none() {
@@ -189,5 +189,5 @@ async fn commit_copy(
     drop(memory);
     let new = NewContent { name, content_type: source.content_type, received };
     let committed = publishing::commit(state, request, new.into()).await?;
-    Ok(respond(state, committed, identity))
+    Ok(respond(state, committed, &[], identity))
 }

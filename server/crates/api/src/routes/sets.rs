@@ -25,7 +25,7 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::rights::Rights;
-use crate::routes::files::respond_with;
+use crate::routes::files::respond;
 use crate::{AppState, publishing};
 
 /// Publish several names together
@@ -123,7 +123,7 @@ async fn begin(
 
 async fn commit(state: &AppState, parts: Vec<(Request, Content)>, machines: usize) -> Result<Response<Body>, ApiError> {
     let (first, others) = publishing::commit_set(state, parts, machines).await?;
-    Ok(respond_with(state, first, &others, identity))
+    Ok(respond(state, first, &others, identity))
 }
 
 /// Begins another rollout of an aborted set. `own` is the request for the member whose rollout that is.
