@@ -202,7 +202,7 @@ fn row(machine: &MachineOut, now: Timestamp) -> [String; 11] {
         or_dash(machine.version.clone()),
         or_dash(describe_disks(disks).or_else(|| machine.free_bytes.map(format::bytes))),
         // A drained machine is done with none of its names, even if it has their latest versions.
-        or_dash(machine.files_behind.filter(|_| machine.drain.is_none()).map(|count| count.to_string())),
+        or_dash(if machine.drain.is_some() { None } else { machine.files_behind.map(|count| count.to_string()) }),
         zone.as_ref().map(ToString::to_string).unwrap_or_default(),
         labels.to_string(),
         notes(machine),

@@ -281,7 +281,9 @@ impl<H: Host> Sequence<H> {
             let leaves_live = self[id].is_linked_to_live();
             self[id].swap(duty.is_some()).await.map_err(of(id))?;
             if duty.is_none() {
-                self[id].state.replaced.take_if(|_| leaves_live);
+                if leaves_live {
+                    self[id].state.replaced = None;
+                }
                 self.begin_trial(id);
             }
         }
@@ -411,7 +413,7 @@ impl<H: Host> Member<H> {
         state.releases.previous.take_if(|previous| previous.dir == release.dir);
         if has_run {
             // A late check may still prevent the swap. Until then, the workers to protect are those that the live release replaced.
-            state.replaced = left.or(state.replaced.take().filter(|_| is_on_live));
+            state.replaced = if is_on_live { state.replaced.take() } else { left };
         } else if trial.is_none() {
             state.releases.previous = left.or(state.releases.previous.take());
         }

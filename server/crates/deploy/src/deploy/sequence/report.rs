@@ -112,7 +112,8 @@ impl<H: Host> Sequence<H> {
     fn report(&self, id: Id, budget_ms: u64) -> Report {
         let member = &self[id];
         // Until a late check has passed, the symlink may still lead to an earlier candidate.
-        let rollout = member.state.trial.as_ref().filter(|_| member.linked() != member.base()).map(|it| it.rollout);
+        let is_on_base = member.linked() == member.base();
+        let rollout = if is_on_base { None } else { member.state.trial.as_ref().map(|it| it.rollout) };
         let health = self.health(id);
         let mut trial = member.participation.report.clone();
         if health != Health::Passed
