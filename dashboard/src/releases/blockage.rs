@@ -1,6 +1,6 @@
 //! Says who keeps a change waiting, and what an admin can do about that machine.
 
-use grapevine_control::wire::wait::{Wait, WaitReason};
+use grapevine_control::wire::wait::{Wait, WaitReason, Waiter};
 use shared::format::printable;
 
 use super::named;
@@ -65,7 +65,7 @@ pub fn describe(wait: &Wait) -> String {
         WaitReason::Drained => "drained",
         WaitReason::Offline => "not online, and possibly out of service",
         WaitReason::Failed | WaitReason::Halted => "a change has failed there",
-        _ => return capitalised(&wait.describe(|command, _| command)),
+        _ => return capitalised(&wait.describe(Waiter::Release, |command, _| command)),
     };
     format!("Blocked by {} ({cause})", named(&wait.machines))
 }

@@ -278,6 +278,7 @@ async fn drained_machine_keeps_its_turn_while_it_and_the_server_are_down() {
     assert!(!site.workspace.path("web-2/drained").exists());
     site.expect(1, "status --service shop", "live on 2 of 3");
     site.wait_for_status("drained, offline").await;
+    site.expect(3, "status cert --wait 3s", "2 of 3 machines done, 1 drained\n  web-1  drained");
     site.workspace.run("status --service shop --min 2 --wait 1m");
 
     // A hold frees the turn for a long repair. The machine then catches up with the whole set.
@@ -300,8 +301,8 @@ async fn restart_begins_with_the_sick_machine_and_halts_there() {
     let site = Site::open(&fleet).await;
     site.workspace.write("web-3/sick", "");
     site.wait_for_status("unhealthy on 1 of 3 machines").await;
-    for _ in 0..2 {
-        site.expect(1, "restart shop --wait 1m", "failed on web-3");
+    for text in ["failed on web-3", "repair the service there"] {
+        site.expect(1, "restart shop --wait 1m", text);
         assert_eq!(site.take_reloads(), ["web-3"]);
     }
 

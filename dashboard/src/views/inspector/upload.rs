@@ -78,6 +78,7 @@ mod tests {
                 hops: Some(3),
                 skipped: None,
                 wait: None,
+                drained: false,
             }
         };
         let machines = machines.iter().map(machine).collect();

@@ -120,6 +120,7 @@ fn row(
     };
     DeliveryMachine {
         wait: None,
+        drained: false,
         state,
         detail: printable(detail),
         error,

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use grapevine_base::hint::Hint;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause, UNKNOWN_NAME};
 use grapevine_control::wire::halt::Halt;
-use grapevine_control::wire::wait::{WAITING, Wait};
+use grapevine_control::wire::wait::{WAITING, Wait, Waiter};
 use shared::format::{counted, printable};
 use shared::wire::fleet::RolloutState;
 
@@ -44,7 +44,7 @@ pub(crate) fn print_rows(
     let listed: Vec<_> = delivery.machines.iter().filter(|machine| is_listed(machine)).collect();
     let rows = group(&listed, delivery);
     let (shown, omitted) = rows.split_at(rows.len().min(MAX_ROWS));
-    let cells = shown.iter().filter_map(|row| Some([row.names(), row.first()?.state.to_string(), row.detail.clone()]));
+    let cells = shown.iter().filter_map(|row| Some([row.names(), row.first()?.word(), row.detail.clone()]));
     for (index, (line, row)) in align(cells).iter().zip(shown).enumerate() {
         writeln!(out, "  {line}")?;
         let error = row.first().and_then(|machine| machine.error.as_deref()).filter(|_| index < MAX_OUTPUTS);
@@ -68,10 +68,10 @@ fn headline(delivery: &DeliveryOut) -> String {
         0 => format!("no machine selects {owner_id}/{filename}"),
         expected if *only_stored => {
             let stored = format!("stored on {} of {}", counts.done, counted(expected.into(), "machine"));
-            let progress = if counts.is_complete() { stored } else { counts.to_string() };
+            let progress = if counts.is_complete() { stored } else { delivery.summary() };
             format!("no machine deploys or exports {owner_id}/{filename}; {progress}")
         }
-        _ => counts.to_string(),
+        _ => delivery.summary(),
     };
     format!("{filename} v{version}{}: {summary}", if *superseded { " (superseded)" } else { "" })
 }
@@ -83,7 +83,7 @@ fn group<'a>(machines: &[&'a DeliveryMachine], delivery: &DeliveryOut) -> Vec<Ro
     for machine in machines {
         let has_own_row = machine.state == RolloutState::Done && machines.len() <= MAX_ROWS;
         let detail = if has_own_row { timed_detail(machine) } else { detail(machine, delivery) };
-        let key = (machine.state as u8, detail.clone(), has_own_row.then_some(&machine.name));
+        let key = (machine.word(), detail.clone(), has_own_row.then_some(&machine.name));
         let position = *positions.entry(key).or_insert(rows.len());
         match rows.get_mut(position) {
             Some(row) => row.machines.push(machine),
@@ -120,7 +120,7 @@ pub(crate) fn describe_halt(halt: &Halt, owner: &str, name: &str) -> String {
 }
 
 pub(crate) fn describe_wait(wait: &Wait) -> String {
-    wait.describe(|command, machine| Hint::client(command).operand(machine))
+    wait.describe(Waiter::Release, |command, machine| Hint::client(command).operand(machine))
 }
 
 fn timed_detail(machine: &DeliveryMachine) -> String {

@@ -9,6 +9,7 @@ use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::order::DrainState;
 use grapevine_control::wire::service_status::{RestartState, ServiceMachine, ServiceName, ServiceStatus};
 use grapevine_control::wire::verdict::VerdictState;
+use grapevine_control::wire::wait::{Wait, Waiter};
 use shared::format::{counted, listed, printable};
 use shared::wire::fleet::MachineState;
 
@@ -44,6 +45,10 @@ pub fn headline(ServiceStatus { name, verdict, .. }: &ServiceStatus) -> String {
     printable(&format!("{name}: {}", parts.join("; ")))
 }
 
+fn describe_obstacle(wait: &Wait) -> String {
+    wait.describe(Waiter::Order, |command, machine| Hint::client(command).operand(machine))
+}
+
 pub fn restart_progress(service: &ServiceStatus) -> String {
     let expected = || service.machines.iter().filter(|it| it.restart.is_some());
     let done = expected().filter(|it| it.restart == Some(RestartState::Done)).count();
@@ -62,7 +67,7 @@ pub fn restart_progress(service: &ServiceStatus) -> String {
     }
     let mut parts = vec![format!("restarted on {done} of {}", counted(expected().count() as u64, "machine"))];
     parts.extend(groups.iter().map(|(remark, names)| format!("{remark} {}", listed(names))));
-    parts.extend(service.verdict.wait.as_ref().map(describe_wait));
+    parts.extend(service.verdict.wait.as_ref().map(describe_obstacle));
     printable(&format!("{}: {}", service.name, parts.join("; ")))
 }
 
@@ -71,7 +76,7 @@ pub fn drain_progress(MachineOut { name, state, drain, .. }: &MachineOut) -> Str
     let detail = match drain.state {
         DrainState::Drained => Some(format!("end that with {}", Hint::client("machines undrain").operand(name))),
         _ if *state != MachineState::Online => Some(format!("its peer is {state}, and obeys once it reconnects")),
-        DrainState::Draining => drain.error.clone().or(drain.wait.as_ref().map(describe_wait)),
+        DrainState::Draining => drain.error.clone().or(drain.wait.as_ref().map(describe_obstacle)),
         DrainState::Undraining => drain.error.clone(),
     };
     let is_waiting = drain.state == DrainState::Draining && drain.wait.is_some();

@@ -288,7 +288,7 @@ impl<'a> Wait<'a> {
                 None => report(),
             }
             if let Some(progress) = &mut progress {
-                progress.set(counts.done.into(), counts.expected.into(), counts.to_string());
+                progress.set(counts.done.into(), counts.expected.into(), delivery.summary());
             }
             // Machines in progress still get their result into the report. Those that get no turn are pending.
             let is_blocked = self.terms.has_published && self.terms.quorum().is_blocked(counts) && counts.fetching == 0;

@@ -229,6 +229,7 @@ impl From<RolloutMachine> for DeliveryMachine {
             hops,
             skipped: None,
             wait: None,
+            drained: false,
         }
     }
 }

@@ -14,7 +14,7 @@ use grapevine_control::wire::rollout::{Rollout, Trial};
 use grapevine_control::wire::service::Presence;
 use grapevine_control::wire::turn::Need;
 use grapevine_control::wire::verdict::VerdictState;
-use grapevine_control::wire::wait::{WAITING, Wait, WaitReason};
+use grapevine_control::wire::wait::{WAITING, Wait, WaitReason, Waiter};
 use grapevine_storage::store::releases::Release;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
@@ -134,6 +134,10 @@ impl Delivery<'_> {
         self.key.is_some_and(|key| machine.info.deployments.contains(&key))
     }
 
+    fn is_drained_on(&self, machine: &Machine) -> bool {
+        self.key.is_some_and(|key| machine.is_in_maintenance(key))
+    }
+
     fn wait<'m>(&self, machine: &'m Machine) -> Option<&'m Wait> {
         machine.wait(self.key?)
     }
@@ -176,7 +180,7 @@ impl Delivery<'_> {
             ReleaseState::Failed if has_worked => VerdictState::Unhealthy,
             ReleaseState::Failed => VerdictState::Failed,
             _ if facts.has_departed => VerdictState::Undeployed,
-            _ if self.key.is_some_and(|it| machine.is_in_maintenance(it)) => VerdictState::Drained,
+            _ if self.is_drained_on(machine) => VerdictState::Drained,
             ReleaseState::Offline if machine.state == MachineState::Stopped => VerdictState::Stopped,
             ReleaseState::Offline => VerdictState::Offline,
             ReleaseState::Reconnecting => VerdictState::Reconnecting,
@@ -239,7 +243,7 @@ impl Delivery<'_> {
         let assessment = self.assess(id, machine);
         let record = assessment.facts.record;
         let Standing { release, skipped, .. } = assessment.standing;
-        let is_watched = machine.is_online() && !machine.is_draining();
+        let is_watched = machine.is_online() && !self.is_drained_on(machine);
         // The facts have no rollout, which announces its own failures.
         let has_failed = self.verdict(machine, &assessment.facts, release) == VerdictState::Failed;
         let failure = if has_failed && is_watched { error(&assessment) } else { None };
@@ -306,6 +310,7 @@ impl Delivery<'_> {
             hops: arrival.hops,
             skipped,
             wait: if is_queued { self.wait(machine).cloned() } else { None },
+            drained: self.is_drained_on(machine),
         }
     }
 
@@ -332,14 +337,16 @@ impl Delivery<'_> {
             return waiting_for(name);
         }
         match assessment.standing.delivery {
-            RolloutState::Fetching if self.key.is_some_and(|it| machine.is_in_maintenance(it)) => {
+            RolloutState::Fetching if self.is_drained_on(machine) || (deploys && machine.awaits_drain()) => {
                 describe_drain(machine)
             }
             RolloutState::Fetching if holds && deploys && machine.has_condition(ConditionCode::ConfigInvalid) => {
                 format!("{MISCONFIGURED}; the list of machines has the cause")
             }
             RolloutState::Pending | RolloutState::Fetching if assessment.facts.is_waiting() => {
-                let describe = |wait: &Wait| wait.describe(|command, machine| Hint::client(command).operand(machine));
+                let describe = |wait: &Wait| {
+                    wait.describe(Waiter::Release, |command, machine| Hint::client(command).operand(machine))
+                };
                 let queued = self.wait(machine).map(|wait| format!("{WAITING}: {}", describe(wait)));
                 self.halt.as_ref().map(|halt| halt.message.clone()).or(queued).unwrap_or_else(|| WAITING.to_owned())
             }
@@ -389,7 +396,8 @@ impl Delivery<'_> {
 }
 
 fn describe_drain(machine: &Machine) -> String {
-    format!("drained; it changes nothing before {}", Hint::client("machines undrain").operand(&machine.name))
+    let state = if machine.awaits_drain() { "waiting to drain" } else { "drained" };
+    format!("{state}; it changes nothing before {}", Hint::client("machines undrain").operand(&machine.name))
 }
 
 fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>) -> String {

@@ -85,6 +85,8 @@ pub(crate) struct Machine {
     pub(crate) hold: Hold,
     /// The stored drain, likewise.
     pub(crate) drain: Hold,
+    /// The latest mark in `records`. A listing reads it for every name, so searching for it would take quadratic time.
+    pub(crate) reported_hold: HoldMark,
     pub(crate) disks: Vec<Disk>,
     pub(crate) zone: Option<Zone>,
     pub(crate) standings: Standings,
@@ -197,6 +199,7 @@ impl Machine {
             removed: BTreeMap::new(),
             hold: Hold::default(),
             drain: Hold::default(),
+            reported_hold: HoldMark::default(),
             disks: Vec::new(),
             zone: None,
             standings: Standings::default(),
@@ -241,6 +244,7 @@ impl Machine {
         // With an unreadable pattern the machine is expected to have every file, until it reports otherwise.
         self.filter = info.patterns.as_deref().and_then(NameFilter::from_report);
         self.records.retain(|name, _| info.deployments.contains(name));
+        self.review_hold();
         self.unhealthy.retain(|name| info.deployments.contains(name));
         self.unrecovered.retain(|name, _| info.deployments.contains(name));
         if self.info.name != info.name {
@@ -256,6 +260,20 @@ impl Machine {
             self.note_health(record);
         }
         self.records = records.into_iter().map(|record| (record.name, record)).collect();
+        self.review_hold();
+    }
+
+    /// Returns whether the record is news.
+    pub(crate) fn set_record(&mut self, record: &DeploymentReport) -> bool {
+        let before = self.records.insert(record.name, record.clone());
+        if before.as_ref().map(|it| it.hold).unwrap_or_default() != record.hold {
+            self.review_hold();
+        }
+        before.as_ref() != Some(record)
+    }
+
+    fn review_hold(&mut self) {
+        self.reported_hold = self.records.values().map(|record| record.hold).max().unwrap_or_default();
     }
 
     pub(crate) fn note_health(&mut self, record: &DeploymentReport) {
@@ -293,7 +311,7 @@ impl Machine {
     }
 
     pub(crate) fn hold_mark(&self) -> HoldMark {
-        self.records.values().map(|record| record.hold).fold(self.hold.mark, HoldMark::max)
+        self.reported_hold.max(self.hold.mark)
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -464,23 +482,23 @@ impl Machine {
             drain: self.drain(),
             deployments,
             services: self.services(),
-            runs: self.running(),
+            runs: running(self.records.values()),
         }
-    }
-
-    pub(crate) fn running(&self) -> Vec<RunningOut> {
-        let describe = |record: &DeploymentReport| {
-            let name = record.definitions.first()?.name.clone();
-            let content = record.runs.as_ref()?;
-            Some(RunningOut { name, version: content.version.0, candidate: content.rollout.is_some() })
-        };
-        let mut running: Vec<_> = self.records.values().filter_map(describe).collect();
-        running.sort();
-        running
     }
 
     /// Returns whether the machine has the verified content of a version in `phase`.
     pub(crate) fn holds(&self, phase: Phase) -> bool {
         self.info.stores_content && matches!(phase, Phase::Stored | Phase::Done | Phase::ExportFailed)
     }
+}
+
+pub(crate) fn running<'a>(records: impl Iterator<Item = &'a DeploymentReport>) -> Vec<RunningOut> {
+    let describe = |record: &DeploymentReport| {
+        let name = record.definitions.first()?.name.clone();
+        let content = record.runs.as_ref()?;
+        Some(RunningOut { name, version: content.version.0, candidate: content.rollout.is_some() })
+    };
+    let mut running: Vec<_> = records.filter_map(describe).collect();
+    running.sort();
+    running
 }

@@ -201,7 +201,7 @@ pub fn forget_reports(data_dir: &Path) -> Result<(), StoreError> {
     let (mut store, loaded) = Store::open(data_dir)?;
     for (id, mut machine) in loaded.machines {
         machine.files = FileStates::default();
-        machine.records.clear();
+        machine.restore_records(Vec::new());
         store.pending.set_machine(id, Some(&machine), None);
     }
     store.commit()

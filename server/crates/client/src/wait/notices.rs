@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use grapevine_base::hint::Hint;
-use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::format::{counted, printable};
 use shared::ids::PeerId;
@@ -58,12 +58,16 @@ impl Absentees {
         let new: Vec<_> = offline.filter(|machine| reported.insert(machine.id)).collect();
 
         let (named, others) = new.split_at(new.len().min(MAX_NAMED));
-        for DeliveryMachine { name, machine_state, .. } in named {
-            let forget = Hint::client("machines forget").operand(name);
-            let name = printable(name);
-            warn!(
-                "waiting for {name}, which is {machine_state}; start it or, if it is gone for good, run {forget} as an admin"
-            );
+        for machine in named {
+            let remedy = if machine.drained {
+                format!("start it, and run {}", Hint::client("machines undrain").operand(&machine.name))
+            } else {
+                format!(
+                    "start it or, if it is gone for good, run {}",
+                    Hint::client("machines forget").operand(&machine.name)
+                )
+            };
+            warn!("waiting for {}, which is {}; {remedy} as an admin", printable(&machine.name), machine.word());
         }
         if !others.is_empty() {
             let others = counted(others.len() as u64, "more absent machine");

@@ -80,6 +80,7 @@ mod tests {
                 hops: None,
                 skipped: None,
                 wait: None,
+                drained: false,
             }
         };
         let counts = counts(states);

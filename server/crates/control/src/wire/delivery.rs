@@ -1,5 +1,7 @@
 //! A version's progress to all machines, in the REST API. Names, errors and details are untrusted text.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use shared::ids::PeerId;
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
@@ -7,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::wire::halt::Halt;
 use crate::wire::rollout::StagesOut;
+use crate::wire::verdict::VerdictState;
 use crate::wire::wait::Wait;
 
 /// The status of one file version on every machine.
@@ -96,6 +99,9 @@ pub struct DeliveryMachine {
     /// Why it gets no turn, while it waits for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait: Option<Wait>,
+    /// Whether an operator has drained the name's service there. Omitted if it is `false`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drained: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -116,7 +122,41 @@ pub enum SkipCause {
 /// Describes [`SkipCause::UnknownName`].
 pub const UNKNOWN_NAME: &str = "deploys a name that has not been published";
 
+impl DeliveryMachine {
+    /// Returns the state that the other views give the machine, if the released `state` has no word for that.
+    fn finer_state(&self) -> Option<VerdictState> {
+        match self.state {
+            RolloutState::Pending | RolloutState::Fetching | RolloutState::Offline if self.drained => {
+                Some(VerdictState::Drained)
+            }
+            RolloutState::Offline if self.machine_state == MachineState::Stopped => Some(VerdictState::Stopped),
+            _ => None,
+        }
+    }
+
+    pub fn word(&self) -> String {
+        self.finer_state().map_or_else(|| self.state.to_string(), |state| state.word().to_owned())
+    }
+}
+
 impl DeliveryOut {
+    /// Returns a phrase such as `1 of 3 machines done, 1 offline, 1 drained`, which counts each machine under its own word.
+    pub fn summary(&self) -> String {
+        let mut counts = self.counts;
+        let mut finer: BTreeMap<_, u32> = BTreeMap::new();
+        for (machine, state) in self.machines.iter().filter_map(|it| Some((it, it.finer_state()?))) {
+            let coarse = match machine.state {
+                RolloutState::Pending => &mut counts.pending,
+                RolloutState::Fetching => &mut counts.fetching,
+                _ => &mut counts.offline,
+            };
+            *coarse = coarse.saturating_sub(1);
+            *finer.entry(state).or_default() += 1;
+        }
+
+        finer.iter().fold(counts.to_string(), |text, (state, count)| format!("{text}, {count} {}", state.word()))
+    }
+
     /// Sets the counts, and the fields that repeat them.
     #[must_use]
     pub fn with_counts(self, counts: RolloutCounts) -> Self {

@@ -50,6 +50,14 @@ pub enum WaitReason {
     Other,
 }
 
+/// What waits, which decides the remedies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Waiter {
+    Release,
+    /// A restart or a drain, which `--now` does not cover.
+    Order,
+}
+
 impl Wait {
     /// Returns whether it may last until an operator acts.
     pub fn is_blocked(&self) -> bool {
@@ -57,11 +65,12 @@ impl Wait {
     }
 
     /// Explains the wait. `command` returns how the reader runs a subcommand such as `machines hold` for a machine.
-    pub fn describe<D: Display>(&self, command: impl Fn(&'static str, &str) -> D) -> String {
+    pub fn describe<D: Display>(&self, waiter: Waiter, command: impl Fn(&'static str, &str) -> D) -> String {
         let machines = listed(&self.machines);
         let first = self.machines.first().map_or("MACHINE", String::as_str);
         let hold = command("machines hold", first);
         let forget = command("machines forget", first);
+        let bypass = if waiter == Waiter::Release { ", or push with --now" } else { "" };
 
         printable(&match self.reason {
             WaitReason::Limit => format!("a change is in progress on {machines}"),
@@ -72,18 +81,20 @@ impl Wait {
             WaitReason::Configuration => "the fleet configuration has failed or been replaced".to_owned(),
             WaitReason::Unhealthy => format!("unhealthy machines go first: {machines}; to skip one, run {hold}"),
             WaitReason::Unconfirmed => {
-                format!("no recent health check has passed on {machines}; if that lasts, run {hold} or push with --now")
+                format!("no recent health check has passed on {machines}; if that lasts, run {hold}{bypass}")
             }
             WaitReason::Drained => format!(
                 "blocked by {machines} (drained); run {}, or {hold} for a long repair",
                 command("machines undrain", first)
             ),
             WaitReason::Offline => format!(
-                "blocked by {machines} (offline, and possibly out of service); start the peer, run {hold} or {forget}, \
-                 or push with --now"
+                "blocked by {machines} (offline, and possibly out of service); start the peer, run {hold} or {forget}{bypass}"
             ),
+            WaitReason::Failed | WaitReason::Halted if waiter == Waiter::Order => {
+                format!("blocked by a failed change on {machines}; repair the service there, or run {hold}")
+            }
             WaitReason::Failed | WaitReason::Halted => {
-                format!("blocked by a failed change on {machines}; push a fix, run {hold}, or push with --now")
+                format!("blocked by a failed change on {machines}; push a fix, run {hold}{bypass}")
             }
             WaitReason::Other => format!("blocked by {machines}"),
         })

@@ -38,6 +38,11 @@ impl Machine {
         self.drain_mark().is_held && self.can(Ability::ObeysOrders)
     }
 
+    /// Returns whether it asks for the slots of an operator's drain, and so for no other change.
+    pub(crate) fn awaits_drain(&self) -> bool {
+        self.service_reports().any(|it| it.drain_request().is_some())
+    }
+
     /// Returns whether a draining machine has no change of the name left that is worth waiting for.
     pub(crate) fn is_at_rest(&self, name: NameKey) -> bool {
         !self.is_online() || self.is_in_maintenance(name)

@@ -17,7 +17,7 @@ impl Roster {
         let Some(machine) = self.machines.get_mut(&peer).filter(|it| it.info.deployments.contains(&record.name)) else {
             return;
         };
-        if machine.records.insert(record.name, record.clone()).as_ref() == Some(&record) {
+        if !machine.set_record(&record) {
             return;
         }
         let was_unrecovered = machine.unrecovered.get(&record.name).copied();

@@ -56,9 +56,13 @@ impl Machine {
     /// Returns the names that the service of `name` lacks for its first start.
     pub(super) fn missing(&self, name: NameKey) -> impl Iterator<Item = &String> {
         let own = self.records.get(&name).filter(|it| it.has(Presence::Incomplete));
-        let unlinked =
-            self.records.values().filter(move |it| it.runs.is_none() && own.is_some_and(|own| own.is_grouped_with(it)));
-        unlinked.flat_map(|it| &it.definitions).map(|definition| &definition.name)
+        let group = own.into_iter().flat_map(|own| self.records.values().filter(|it| own.is_grouped_with(it)));
+        let is_unlinked = |name: &NameKey| self.records.get(name).is_some_and(|it| it.runs.is_none());
+
+        // A name that comes after a missing one may be published already, so pushing it would not help.
+        let causes = group
+            .filter(move |it| it.runs.is_none() && !it.memberships.iter().flat_map(|it| &it.after).any(is_unlinked));
+        causes.flat_map(|it| &it.definitions).map(|definition| &definition.name)
     }
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::{DeploymentReport, Health};
 use grapevine_control::wire::service::Presence;
 use grapevine_control::wire::service_status::{RestartState, ServiceMachine, ServiceName, ServiceStatus};
@@ -16,7 +17,7 @@ use shared::wire::fleet::MachineState;
 use shared::wire::status::NameKey;
 
 use crate::LegacyProbes;
-use crate::machine::Machine;
+use crate::machine::{Machine, running};
 use crate::roster::Roster;
 
 /// One name of a service.
@@ -47,38 +48,72 @@ impl Machine {
         let names = reports.flat_map(|report| report.names.iter().map(move |name| (report, name)));
         names.filter(move |(_, it)| self.has_in(service, it.name))
     }
+}
 
-    fn is_healthy(&self, service: &str) -> Option<bool> {
-        let running = self.records_of(service).filter(|it| it.runs.is_some() && !it.has(Presence::Incomplete));
+/// A service on one machine. Its records are looked up once, because the machine may have hundreds of others.
+struct Instance<'a> {
+    id: PeerId,
+    machine: &'a Machine,
+    service: &'a str,
+    records: Vec<&'a DeploymentReport>,
+}
+
+impl Instance<'_> {
+    fn is_healthy(&self) -> Option<bool> {
+        let running = self.records.iter().filter(|it| it.runs.is_some() && !it.has(Presence::Incomplete));
         let worst = running.map(|record| &record.health).max()?;
-        (self.is_online() && *worst != Health::Unknown).then_some(*worst == Health::Passed)
+        (self.machine.is_online() && *worst != Health::Unknown).then_some(*worst == Health::Passed)
     }
 
-    fn restart_state(&self, service: &str, counter: u64) -> RestartState {
-        let reports = || self.reports_of(service);
-        if self.slots.is_none() || reports().any(|(_, it)| it.restarted.is_some_and(|it| it < counter)) {
-            return if reports().any(|(it, _)| it.is_retry) { RestartState::Failed } else { RestartState::Waiting };
+    /// Returns `None` if the restart is not for this machine.
+    fn restart_state(&self, counter: u64) -> Option<RestartState> {
+        let reports: Vec<_> = self.machine.reports_of(self.service).collect();
+        let lacks_reload = reports.iter().map(|(_, it)| it.restarted).max() == Some(None);
+        if self.machine.is_held() || lacks_reload || !self.machine.can(Ability::ObeysOrders) {
+            return None;
         }
-        match self.is_healthy(service) {
+
+        let is_due =
+            self.machine.slots.is_none() || reports.iter().any(|(_, it)| it.restarted.is_some_and(|it| it < counter));
+        Some(match self.is_healthy() {
+            _ if is_due && reports.iter().any(|(it, _)| it.is_retry) => RestartState::Failed,
+            _ if is_due => RestartState::Waiting,
             Some(false) => RestartState::Failed,
-            Some(true) if !reports().any(|(_, it)| it.is_changing) => RestartState::Done,
+            Some(true) if !reports.iter().any(|(_, it)| it.is_changing) => RestartState::Done,
             Some(true) | None => RestartState::Restarting,
-        }
+        })
     }
 
     /// Returns the state that it has whatever the latest versions are, which is all there is for an unpublished name.
-    fn own_state(&self, service: &str, restart: Option<RestartState>) -> VerdictState {
-        let is_unstarted = self.records_of(service).any(|it| it.has(Presence::Incomplete));
-        match self.is_healthy(service) {
+    fn own_state(&self, restart: Option<RestartState>) -> VerdictState {
+        let Self { machine, records, .. } = self;
+        match self.is_healthy() {
             Some(false) => VerdictState::Unhealthy,
-            _ if self.is_held() => VerdictState::Held,
-            _ if self.records_of(service).all(|it| self.is_in_maintenance(it.name)) => VerdictState::Drained,
-            _ if self.state == MachineState::Stopped => VerdictState::Stopped,
-            _ if self.presence() == crate::standing::Presence::Reconnecting => VerdictState::Reconnecting,
-            _ if !self.is_online() => VerdictState::Offline,
-            _ if is_unstarted => VerdictState::Unstarted,
-            Some(true) if restart != Some(RestartState::Waiting) && self.drain().is_none() => VerdictState::Live,
+            _ if machine.is_held() => VerdictState::Held,
+            _ if records.iter().all(|it| machine.is_in_maintenance(it.name)) => VerdictState::Drained,
+            _ if machine.state == MachineState::Stopped => VerdictState::Stopped,
+            _ if machine.presence() == crate::standing::Presence::Reconnecting => VerdictState::Reconnecting,
+            _ if !machine.is_online() => VerdictState::Offline,
+            _ if records.iter().any(|it| it.has(Presence::Incomplete)) => VerdictState::Unstarted,
+            Some(true) if restart != Some(RestartState::Waiting) && machine.drain().is_none() => VerdictState::Live,
             Some(true) | None => VerdictState::Changing,
+        }
+    }
+
+    fn row(&self, counter: Option<u64>, visible: &BTreeSet<String>) -> ServiceMachine {
+        let Self { id, machine, records, .. } = self;
+        let restart = counter.and_then(|counter| self.restart_state(counter));
+        ServiceMachine {
+            id: *id,
+            name: machine.name.clone(),
+            state: self.own_state(restart),
+            machine_state: machine.state,
+            held: machine.is_held(),
+            healthy: self.is_healthy(),
+            runs: running(records.iter().copied()).into_iter().filter(|it| visible.contains(&it.name)).collect(),
+            detail: None,
+            wait: records.iter().filter_map(|it| machine.wait(it.name)).max().cloned(),
+            restart,
         }
     }
 }
@@ -100,9 +135,9 @@ impl Roster {
     pub(crate) fn service_status(&mut self, service: &str, parts: &[Part]) -> ServiceStatus {
         self.refresh_names();
         let visible: BTreeSet<_> = parts.iter().filter(|it| it.is_visible).map(|it| it.name.to_string()).collect();
-        let members =
-            self.machines.iter().filter(|(_, it)| it.records_of(service).next().is_some() && !it.facts().has_departed);
-        let mut rows = members.clone().map(|(id, it)| (*id, self.service_row(*id, it, service, &visible))).collect();
+        let counter = self.restarts.get(service).copied();
+        let instances = self.instances(service, parts);
+        let mut rows = instances.iter().map(|it| (it.id, it.row(counter, &visible))).collect();
         let mut names: Vec<_> = parts.iter().map(|part| self.add_part(service, part, &mut rows)).collect();
         names.retain(|it| visible.contains(&it.name));
 
@@ -113,8 +148,7 @@ impl Roster {
         let rollouts = parts.iter().filter_map(|it| self.judge_rollout(it.release.as_ref()?));
         let (rollout, stall) = rollouts.filter(|(state, _)| *state != VerdictState::Aborted).min().unzip();
         let worst = machines.first().filter(|it| it.state < VerdictState::Live);
-        let lacking = members
-            .flat_map(|(_, machine)| machine.records_of(service).take(1).flat_map(|it| machine.missing(it.name)));
+        let lacking = instances.iter().filter_map(|it| Some(it.machine.missing(it.records.first()?.name))).flatten();
         let verdict = Verdict {
             machine: worst.map(|it| Concerned { id: it.id, name: it.name.clone(), detail: it.detail.clone() }),
             missing: lacking.filter(|name| visible.contains(*name)).cloned().collect(),
@@ -128,26 +162,21 @@ impl Roster {
             ..Verdict::new(machines.iter().map(|it| (it.state, it.held)), rollout)
         };
 
-        let restarted_at = self.restarts.get(service).copied().map(clock::rfc3339);
+        let restarted_at = counter.map(clock::rfc3339);
         ServiceStatus { name: service.to_owned(), verdict, names, restarted_at, machines }
     }
 
-    fn service_row(&self, id: PeerId, machine: &Machine, service: &str, visible: &BTreeSet<String>) -> ServiceMachine {
-        let lacks_reload = machine.reports_of(service).map(|(_, it)| it.restarted).max() == Some(None);
-        let counter = if machine.is_held() || lacks_reload { None } else { self.restarts.get(service) };
-        let restart = counter.map(|counter| machine.restart_state(service, *counter));
-        ServiceMachine {
-            id,
-            name: machine.name.clone(),
-            state: machine.own_state(service, restart),
-            machine_state: machine.state,
-            held: machine.is_held(),
-            healthy: machine.is_healthy(service),
-            runs: machine.running().into_iter().filter(|it| visible.contains(&it.name)).collect(),
-            detail: None,
-            wait: machine.records_of(service).filter_map(|it| machine.wait(it.name)).max().cloned(),
-            restart,
-        }
+    fn instances<'a>(&'a self, service: &'a str, parts: &[Part]) -> Vec<Instance<'a>> {
+        let keys: Vec<_> = parts.iter().map(|part| part.name.key()).collect();
+        let instance = |(id, machine): (&PeerId, &'a Machine)| {
+            let records = keys.iter().filter_map(|key| machine.records.get(key)).filter(|it| is_in(it, service));
+            Instance { id: *id, machine, service, records: records.collect() }
+        };
+        self.machines
+            .iter()
+            .map(instance)
+            .filter(|it| !it.records.is_empty() && !it.machine.facts().has_departed)
+            .collect()
     }
 
     /// Gives each of `rows` the state of one name, if that is the worst so far.
@@ -175,6 +204,16 @@ impl Roster {
                 matches!(it.verdict, VerdictState::Failed | VerdictState::Drifted | VerdictState::Unstarted);
             row.state = it.verdict;
             row.detail = detail.map(|detail| if is_of_name { format!("{name}: {detail}") } else { detail });
+        }
+
+        // Such a machine can be healthy, but no push of this file reaches it.
+        let is_shadowed = |id: &PeerId| {
+            judged.binary_search_by_key(&id, |it| it.id).is_err()
+                && self.machines.get(id).is_some_and(|it| it.has_in(service, key))
+        };
+        for row in rows.values_mut().filter(|row| is_shadowed(&row.id)) {
+            row.state = VerdictState::Failed;
+            row.detail = part.is_visible.then(|| format!("{name}: it deploys another file with this name"));
         }
 
         let state = Some(self.verdict(&base, release, &judged).state);
