@@ -174,18 +174,21 @@ pub(super) async fn roll_back(
 
     let refuse = |problem: String| {
         let alone = Hint::for_name("rollback", latest.owner.as_str(), &latest.name).options("--to N");
-        ApiError::Conflict(format!("{problem}; to roll back only {}, run {alone}, where N is {target}", latest.name))
+        ApiError::Conflict(format!(
+            "{problem}; push the earlier contents as a set or, if v{target} works with the other names as they are, run {alone}, \
+             where N is {target}"
+        ))
     };
+    let own_name = QualifiedName { owner: latest.owner.clone(), name: latest.name.parse()? };
     let mut parts = vec![(own.clone(), Content::Version(target))];
     for (name, versions) in &companions {
         let request = request_for(name, versions.last().copied(), own, rights)?;
         let changed = || refuse(format!("{} was published with {name}, which has changed since", latest.name));
-        let version = before_sets(state, name, versions).await?.ok_or_else(changed)?;
+        let version = before_sets(state, name, versions, &own_name).await?.ok_or_else(changed)?;
         let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
         parts.push((Request { note, ..request }, Content::Version(version)));
     }
 
-    let own_name = QualifiedName { owner: latest.owner.clone(), name: latest.name.parse()? };
     let names: Vec<_> = companions.into_keys().chain([own_name]).collect();
     match state.swarm.fleet().check_set(&state.store, &names).await {
         Ok(machines) => commit(state, parts, machines).await.map(Some),
@@ -194,12 +197,16 @@ pub(super) async fn roll_back(
     }
 }
 
-/// Returns the version that machines ran before the sets that have published `versions` of a name. Returns `None` if the
-/// name has had any other change since the first of them.
+/// Returns the version to which a name goes back from the `versions` that were published with `partner`. Returns `None` if
+/// it has had any other change since the first of them.
+///
+/// That is the last one that machines ran, unless a later one was published with `partner` too. Suppose that a rollback of
+/// both names is overtaken before any machine runs it. The partner may still return to that set, whose content is known to be good.
 async fn before_sets(
     state: &AppState,
     name: &QualifiedName,
     versions: &[Version],
+    partner: &QualifiedName,
 ) -> Result<Option<Version>, StoreError> {
     let latest = match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => return Ok(None),
@@ -211,9 +218,13 @@ async fn before_sets(
         return Ok(None);
     }
 
-    let results = state.store.version_results(latest.id, Version::FIRST..=previous).await?;
+    let results = state.store.version_results(latest.id.clone(), Version::FIRST..=previous).await?;
     let was_live = results.into_iter().rfind(|(_, it)| it.outcome.is_some_and(|outcome| outcome.live > 0));
-    Ok(Some(was_live.map_or(previous, |(version, _)| version)))
+    let ran = was_live.map_or(previous, |(version, _)| version);
+
+    let notes = state.store.notes(latest.id, ran..=previous).await?;
+    let tied = notes.into_iter().rfind(|(_, it)| it.note.with.iter().any(|other| other.name == partner.to_string()));
+    Ok(Some(tied.map_or(ran, |(version, _)| Version(version))))
 }
 
 /// Checks that the caller may publish every other name in the set of a file's candidate.
