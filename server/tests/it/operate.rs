@@ -196,7 +196,7 @@ async fn new_certificate_rollback_restart_and_reboots_lose_no_request() {
     site.assert_restarted_once_with(&new);
     site.expect(0, "history key", "(with alice/cert v2)");
 
-    site.expect(0, "rollback key --wait 1m", "cert v3: published the content that ran with key v1");
+    site.expect(0, "rollback key --wait 1m", "cert v3: published the content that belongs with key v1");
     site.assert_restarted_once_with(&old);
     site.expect(0, "restart shop --wait 1m", "shop: restarted on 3 of 3 machines");
     site.assert_restarted_once_with(&old);
@@ -205,7 +205,7 @@ async fn new_certificate_rollback_restart_and_reboots_lose_no_request() {
         site.expect(0, &format!("machines drain {name} --wait 1m"), ": drained");
         site.power_off(position);
         site.power_on(position).await;
-        site.expect(0, &format!("machines undrain {name} --wait 1m"), ": not drained");
+        site.expect(0, &format!("machines undrain {name} --wait 1m"), ": undrained");
     }
     site.expect(0, "status --service shop --wait 1m", "shop: healthy on 3 of 3 machines");
     assert_eq!(site.take_reloads(), [""; 0]);
@@ -231,7 +231,7 @@ async fn set_fails_as_a_whole_and_stays_whole_without_stages() {
     site.expect(1, "status key", "aborted");
     site.expect(0, "history key", "(with alice/cert)");
     site.workspace.run("status --service shop --wait 1m");
-    site.workspace.run("rollback cert");
+    site.expect(0, "rollback cert", "discarding the candidates of cert and alice/key");
     site.workspace.run("status key");
 
     let new = site.issue();
@@ -256,6 +256,26 @@ async fn set_brings_a_member_that_has_failed_alone_and_rolls_back_past_it() {
     site.workspace.run(PUSH);
     site.assert_restarted_once_with(&new);
     site.workspace.run("rollback cert --wait 1m");
+    site.assert_restarted_once_with(&old);
+}
+
+#[tokio::test]
+async fn rollback_to_a_set_that_no_machine_has_run_keeps_it_whole() {
+    let fleet = Fleet::open(0, &[]);
+    let site = Site::open(&fleet).await;
+    let old = site.pair_in(".");
+    site.issue();
+    site.workspace.run(PUSH);
+    site.take_reloads();
+
+    // The drain keeps every machine from taking the first two.
+    site.workspace.run("machines drain web-3 --wait 1m");
+    site.workspace.run("rollback cert");
+    site.workspace.run("rollback cert");
+    site.expect(0, "rollback cert", "key v5: published the content that belongs with cert v3");
+
+    site.workspace.run("machines undrain web-3 --wait 1m");
+    site.workspace.run("status --service shop --wait 1m");
     site.assert_restarted_once_with(&old);
 }
 
@@ -305,6 +325,7 @@ async fn restart_begins_with_the_sick_machine_and_halts_there() {
         site.expect(1, "restart shop --wait 1m", text);
         assert_eq!(site.take_reloads(), ["web-3"]);
     }
+    site.wait_for_status("a restart is waiting: blocked by a failed change on web-3").await;
 
     site.workspace.run("machines hold web-3");
     site.workspace.run("status --service shop --min 2 --wait 1m");

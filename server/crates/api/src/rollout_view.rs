@@ -120,7 +120,6 @@ fn row(
     };
     DeliveryMachine {
         wait: None,
-        drained: false,
         state,
         detail: printable(detail),
         error,

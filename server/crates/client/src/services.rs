@@ -39,9 +39,14 @@ pub(crate) fn unknown(name: &str, known: &[ServiceStatus]) -> ClientError {
 }
 
 /// Puts the verdict into one line.
-pub fn headline(ServiceStatus { name, verdict, .. }: &ServiceStatus) -> String {
+pub fn headline(ServiceStatus { name, verdict, machines, .. }: &ServiceStatus) -> String {
+    let is_restarting = machines.iter().any(|it| it.wait.is_some() && it.restart == Some(RestartState::Waiting));
+    let describe = |wait| {
+        if is_restarting { format!("a restart is waiting: {}", describe_obstacle(wait)) } else { describe_wait(wait) }
+    };
+
     let summary = (verdict.state != VerdictState::Blocked || verdict.wait.is_none()).then(|| verdict.summary());
-    let parts: Vec<_> = summary.into_iter().chain(verdict.wait.as_ref().map(describe_wait)).collect();
+    let parts: Vec<_> = summary.into_iter().chain(verdict.wait.as_ref().map(describe)).collect();
     printable(&format!("{name}: {}", parts.join("; ")))
 }
 
@@ -72,7 +77,7 @@ pub fn restart_progress(service: &ServiceStatus) -> String {
 }
 
 pub fn drain_progress(MachineOut { name, state, drain, .. }: &MachineOut) -> String {
-    let Some(drain) = drain else { return printable(&format!("{name}: not drained")) };
+    let Some(drain) = drain else { return printable(&format!("{name}: undrained")) };
     let detail = match drain.state {
         DrainState::Drained => Some(format!("end that with {}", Hint::client("machines undrain").operand(name))),
         _ if *state != MachineState::Online => Some(format!("its peer is {state}, and obeys once it reconnects")),

@@ -344,9 +344,9 @@ impl Delivery<'_> {
                 format!("{MISCONFIGURED}; the list of machines has the cause")
             }
             RolloutState::Pending | RolloutState::Fetching if assessment.facts.is_waiting() => {
-                let describe = |wait: &Wait| {
-                    wait.describe(Waiter::Release, |command, machine| Hint::client(command).operand(machine))
-                };
+                let waiter = self.key.map_or(Waiter::Release, |key| machine.waiter(key));
+                let describe =
+                    |wait: &Wait| wait.describe(waiter, |command, machine| Hint::client(command).operand(machine));
                 let queued = self.wait(machine).map(|wait| format!("{WAITING}: {}", describe(wait)));
                 self.halt.as_ref().map(|halt| halt.message.clone()).or(queued).unwrap_or_else(|| WAITING.to_owned())
             }

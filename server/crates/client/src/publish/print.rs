@@ -40,7 +40,7 @@ pub fn publication(
         Some(version) if other.changed => {
             writeln!(
                 out,
-                "{}: published the content that ran with {} v{version}",
+                "{}: published the content that belongs with {} v{version}",
                 label(&other.file),
                 printable(&file.filename)
             )

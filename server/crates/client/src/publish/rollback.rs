@@ -27,7 +27,10 @@ impl Session {
         let latest = self.latest(name).await?;
         let target = match to {
             Some(version) => self.chosen(name, &latest, version).await?,
-            None if self.has_candidate(&latest).await? => self.chosen(name, &latest, latest.version).await?,
+            None if self.has_candidate(&latest).await? => {
+                self.warn_of_set(name, &latest).await;
+                self.chosen(name, &latest, latest.version).await?
+            }
             None => self.last_good(name, &latest).await?,
         };
         if !is_now && let Ok(Some(note)) = self.unpaced(&latest, &target).await {
@@ -36,6 +39,18 @@ impl Session {
         let commit = Commit::new(self, name, Some(&latest)).await?;
         let restore = async || self.client.restore(&latest, target.version, (is_now, to.is_some()), &commit.id).await;
         Ok((commit.run(&target.content_hash, restore).await?, target.version))
+    }
+
+    /// An operator who also rolled back each other member would undo the last good set.
+    async fn warn_of_set(&self, name: &Name, latest: &FileOut) {
+        let Ok(Some(release)) = self.client.release(&latest.id).await else { return };
+        let others: Vec<_> = release.note.with.into_iter().map(|other| other.name).collect();
+        if !others.is_empty() {
+            warn(&format!(
+                "discarding the candidates of {name} and {}; no further rollback is needed",
+                others.join(", ")
+            ));
+        }
     }
 
     /// Returns the versions up to `latest`, newest first, with the server's verdicts.

@@ -125,12 +125,13 @@ pub const UNKNOWN_NAME: &str = "deploys a name that has not been published";
 impl DeliveryMachine {
     /// Returns the state that the other views give the machine, if the released `state` has no word for that.
     fn finer_state(&self) -> Option<VerdictState> {
-        match self.state {
-            RolloutState::Pending | RolloutState::Fetching | RolloutState::Offline if self.drained => {
-                Some(VerdictState::Drained)
-            }
-            RolloutState::Offline if self.machine_state == MachineState::Stopped => Some(VerdictState::Stopped),
-            _ => None,
+        let is_unfinished =
+            matches!(self.state, RolloutState::Pending | RolloutState::Fetching | RolloutState::Offline);
+        let has_stopped = self.state == RolloutState::Offline && self.machine_state == MachineState::Stopped;
+        if self.drained && is_unfinished {
+            Some(VerdictState::Drained)
+        } else {
+            has_stopped.then_some(VerdictState::Stopped)
         }
     }
 
@@ -148,7 +149,8 @@ impl DeliveryOut {
             let coarse = match machine.state {
                 RolloutState::Pending => &mut counts.pending,
                 RolloutState::Fetching => &mut counts.fetching,
-                _ => &mut counts.offline,
+                RolloutState::Offline => &mut counts.offline,
+                RolloutState::Failed | RolloutState::Legacy | RolloutState::Done | RolloutState::Skipped => continue,
             };
             *coarse = coarse.saturating_sub(1);
             *finer.entry(state).or_default() += 1;

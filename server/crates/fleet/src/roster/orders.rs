@@ -4,10 +4,10 @@ use grapevine_base::clock;
 use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::order::{DrainOut, DrainState, StandingOrders};
-use grapevine_control::wire::slot::{Maintenance, ServiceReport, SlotReport};
+use grapevine_control::wire::slot::{Cause, Maintenance, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::HoldMark;
-use grapevine_control::wire::wait::Wait;
+use grapevine_control::wire::wait::{Wait, Waiter};
 use shared::ids::{PeerId, Version};
 use shared::wire::status::NameKey;
 
@@ -41,6 +41,13 @@ impl Machine {
     /// Returns whether it asks for the slots of an operator's drain, and so for no other change.
     pub(crate) fn awaits_drain(&self) -> bool {
         self.service_reports().any(|it| it.drain_request().is_some())
+    }
+
+    /// Returns what it asks a slot for, in the service of `name`.
+    pub(crate) fn waiter(&self, name: NameKey) -> Waiter {
+        let wants = self.service_reports().filter(|it| it.has(name)).flat_map(|it| &it.names).filter_map(|it| it.wants);
+        let is_order = wants.map(|it| matches!(it.cause, Cause::Order(_) | Cause::Drain)).min() == Some(true);
+        if is_order { Waiter::Order } else { Waiter::Release }
     }
 
     /// Returns whether a draining machine has no change of the name left that is worth waiting for.

@@ -14,7 +14,7 @@ use grapevine_control::wire::halt::{Halt, HaltRemedy};
 use grapevine_control::wire::slot::{Change, Grant, Purpose, Slot};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{ENDLESS_MS, Hold, Need, PolicyRecord, TurnOrder};
-use grapevine_control::wire::wait::{Wait, WaitReason};
+use grapevine_control::wire::wait::{Wait, WaitReason, Waiter};
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
@@ -218,7 +218,9 @@ impl Roster {
             let waits = |it: &DeploymentReport| {
                 it.claim.need == Need::Wanted || it.candidate().is_some() || machine.is_held_up(it)
             };
-            machine.is_online() && machine.records.get(&key).is_some_and(waits)
+            machine.is_online()
+                && machine.records.get(&key).is_some_and(waits)
+                && machine.waiter(key) == Waiter::Release
         };
         let (_, waiting) = self.deploying(key, file).find(is_waiting)?;
         let latest = self.index.latest(file)?;
