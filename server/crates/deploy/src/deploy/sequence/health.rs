@@ -388,6 +388,8 @@ impl<H: Host> Sequence<H> {
             (Ok(()), Some(Err(fault))) if is_undrained || is_kept_out => {
                 (Found::Healthy, Some(Fault { headline: format!("ready: {}", fault.headline), ..fault }))
             }
+            // An operator has undrained it by hand, and no other result will come.
+            (Ok(()), Some(Ok(()))) if is_kept_out => (Found::Ready, None),
             (Ok(()), _) if is_unknown => (Found::Failure, None),
             (Ok(()), _) => (if is_undrained || target.ready.is_none() { Found::Ready } else { Found::Healthy }, None),
         };
