@@ -211,7 +211,7 @@ pub(super) fn plan(situation: &Situation) -> Next {
 
     let mut certain = situation.clone();
     for name in &mut certain.names {
-        name.want.take_if(|want| want.awaits_ties);
+        name.want.take_if(|want| want.awaits_ties || situation.may_be_back());
     }
     let change = certain
         .permitted()
@@ -252,6 +252,19 @@ impl Situation {
         (name.is_changing && !has_recovered)
             || must_revert(name)
             || (name.has_failed() && self.names.iter().any(must_revert))
+    }
+
+    /// Returns whether a service that has changed without a slot is undrained, and has not failed a check since.
+    ///
+    /// Suppose that all machines are down, recover through one change, and get another release before `ready` has answered.
+    /// They serve again, so they must not all take that too.
+    fn may_be_back(&self) -> bool {
+        let lacks_slot =
+            self.state.slot.is_none() && matches!(self.standing, Standing::NeedsSlot | Standing::Exempt(Permit::Down));
+        lacks_slot
+            && self.is_starting
+            && self.state.phase == Phase::Undrained
+            && matches!(self.found, Found::Nothing | Found::Ready)
     }
 
     /// A failed holder may take anything, because any name may have the fix.

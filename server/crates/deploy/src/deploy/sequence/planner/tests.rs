@@ -297,6 +297,17 @@ fn retried_trial_repeats_the_revision_in_which_it_has_failed() {
 }
 
 #[test]
+fn service_that_was_down_and_is_undrained_takes_a_release_only_if_it_fails_again() {
+    let mut returning = serving().changing(CODE, Phase::Undrained, Found::Nothing).offered(CODE, Origin::Admission);
+    returning.state.slot = None;
+    returning.standing = Standing::Exempt(Permit::Down);
+    assert_eq!(plan(&returning), Next::Wait(Wait::Health));
+
+    returning.found = Found::Failure;
+    assert_eq!(plan(&returning), changes(Permit::Unfinished, &[take(CODE)]));
+}
+
+#[test]
 fn drain_goes_before_a_version_and_then_keeps_the_service_as_it_is() {
     let mut ordered = serving().pushed(ENV).with(CODE, |it| it.duty = Some(Duty::Drain));
     assert_eq!(plan(&ordered), asks(&[duty(CODE, Duty::Drain)]));

@@ -287,3 +287,13 @@ fn service_that_serves_before_it_has_all_names_is_drained() {
 fn name_that_has_failed_beside_a_wrong_mode_does_not_fail_its_correction() {
     replay(6132);
 }
+
+#[test]
+fn machine_that_was_down_takes_no_second_release_before_ready_has_answered() {
+    replay(3350);
+}
+
+#[test]
+fn table_that_was_undrained_by_hand_gets_a_result_while_another_fails() {
+    replay(3039);
+}
