@@ -271,6 +271,7 @@ impl Model {
     }
 
     /// Returns the names of a peer's neighbours, in display order.
+    #[doc(hidden)] // internal
     pub fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
         let mut labels = SmallMap::<(Vec<u8>, String), ()>::new();
         for label in view.neighbours.iter().map(|peer| self.peer_label(peer)) {
