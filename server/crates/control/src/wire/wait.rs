@@ -50,7 +50,7 @@ pub enum WaitReason {
     Other,
 }
 
-/// What waits, which decides the remedies.
+/// The kind of change that is waiting. Each kind has its own remedies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Waiter {
     Release,
