@@ -262,7 +262,7 @@ async fn publishing_and_deployment_examples_run() {
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
     let [commands, model] = examples("docs/PUBLISHING.md", &[]);
-    let [peer, config, stateful, push_stateful, _service, once] =
+    let [peer, config, _unit, stateful, push_stateful, _service, once] =
         examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
@@ -287,6 +287,9 @@ async fn publishing_and_deployment_examples_run() {
     let shop = machine.start(&command, LISTENING);
     shop.wait_for_log("[Status] reporting");
     machine.run(&push_stateful);
+    let imports = machine.run("cd srv/shop/live && .venv/bin/python -v -c 'import shop' 2>&1 && cd ~");
+    assert!(imports.lines().any(|line| line.contains(".pyc matches") && line.ends_with("/shop.py")), "{imports}");
+    machine.run("cmp shop/__pycache__/shop.*.pyc srv/shop/live/__pycache__/shop.*.pyc");
     assert_eq!(
         machine.run("ls -A srv/shop/.live.shared/data && readlink srv/shop/live/data"),
         "../../.live.shared/data\n"
@@ -298,6 +301,16 @@ async fn publishing_and_deployment_examples_run() {
     let settings = server::config::read(args, |_variable| None).unwrap();
     let server::cli::Command::Peer(peer) = settings.cli.command else { panic!("expected the peer command") };
     assert_eq!(peer.deploy[0].reload.as_ref().unwrap().args, ["reload", "nginx"]);
+}
+
+/// The package tests run these keys under systemd.
+#[test]
+fn unit_example_is_a_valid_fleet_configuration() {
+    let machine = Machine::new();
+    let [_, _, unit, ..] = examples::<7>("docs/DEPLOYMENTS.md", &[]);
+    fs::create_dir(machine.path("fleet")).unwrap();
+    fs::write(machine.path("fleet/shop.toml"), unit).unwrap();
+    machine.run("grapevine config check ./fleet");
 }
 
 #[tokio::test(flavor = "multi_thread")]

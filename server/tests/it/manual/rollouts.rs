@@ -80,7 +80,7 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
     let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
     let location = page.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
     let location = replace_ports(location, &ports).replace("/srv/site/", &dir);
-    let service = format!("server {{ listen 127.0.0.1:{app}; if (-f {dir}sick) {{ return 500; }} return 200; }}");
+    let service = format!("server {{ listen 127.0.0.1:{app}; if (-f {dir}sick) {{ return 301 /; }} return 200; }}");
     let _nginx = Nginx::start(&format!("{service} server {{ listen 127.0.0.1:{front}; {location} }}"), front).await;
     let with_errors = |per_second| start_prometheus(&machine, prometheus, per_second);
     let metrics = with_errors(Some(0));
@@ -97,7 +97,8 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
         machine.start(&command, "[Status] reporting")
     };
 
-    let peer = start_peer(&format!("{}{ready}{query}", drain.replace("/srv/site/", &dir)));
+    assert!(query.ends_with(ready.as_str()), "{query}");
+    let peer = start_peer(&format!("{}{query}", drain.replace("/srv/site/", &dir)));
     machine.run("grapevine status web/site --wait 1m && grapevine policy web/site --stages 1,pause --soak 0");
     machine.run("echo two >site/page && grapevine push ./site --name web/site");
     machine.run("until (grapevine status web/site || true) | grep paused; do sleep 0.1; done");
@@ -117,6 +118,9 @@ async fn recipes_drain_approve_query_explain_and_migrate() {
         peer.wait_for_log("is unhealthy");
     }
     machine.run("touch sick");
+    let peer = start_peer(&query);
+    machine.run(&failure("status 301"));
+    drop(peer);
     let _peer = start_peer(&logs);
     machine.run(&failure("cannot open the database"));
 }

@@ -16,17 +16,30 @@ use grapevine_testbed::prerequisites::require;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::process_group::ProcessGroup;
 use grapevine_testbed::wait::eventually;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::manual::{examples, replace_ports, root};
+use crate::manual::{examples, loopback, replace_ports, root};
 
 /// The last one joins later.
 const MACHINES: usize = 5;
 const KEY_TABLE: &str = "[[peer.service.deploy]]\nname = 'ci/shop.key'\npath = '/srv/shop/key'\n";
-/// Stands in for systemd on a machine whose directory and port are in the environment.
+/// Stands in for systemd on a machine whose directory and port are in the environment. The verb follows one option.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 cd "$SHOP_DIR"
-echo "$1" >>calls
+shift
+case $1 in
+    show)
+        printf '%s\n' Id=shop.service LoadState=loaded NRestarts=0 UnitFileState=enabled NeedDaemonReload=no
+        if pid=$(cat pid 2>/dev/null); then
+            printf 'ActiveState=active\nSubState=running\nInvocationID=%032d\n' "$pid"
+        else
+            printf '%s\n' ActiveState=inactive SubState=dead InvocationID=
+        fi
+        exit ;;
+    restart | stop) echo "$1" >>calls ;;
+    *) exit 0 ;;
+esac
 if [ -e pid ]; then
     kill -9 "$(cat pid)"
     rm pid
@@ -163,6 +176,7 @@ async fn open(fleet: &Fleet, definition: &str, ports: [[u16; 3]; MACHINES]) -> S
     let mut shop = Shop { workspace: Workspace::new(fleet), peers: Vec::new(), proxies: Vec::new(), ports };
     fs::create_dir(shop.workspace.path("bin")).unwrap();
     write_script(shop.workspace.path("bin/systemctl"), SYSTEMCTL);
+    write_script(shop.workspace.path("bin/journalctl"), "#!/bin/sh\n");
     shop.workspace.write("shop/shop.py", include_str!("shop/shop.py"));
     for _ in 1..MACHINES {
         shop.add_machine(fleet).await;
@@ -182,7 +196,7 @@ async fn open(fleet: &Fleet, definition: &str, ports: [[u16; 3]; MACHINES]) -> S
 async fn no_change_of_a_service_costs_a_request() {
     require(&["curl", "haproxy", "python3"]);
     let fleet = Fleet::cluster(0, &[]);
-    let [.., mut definition, _once] = examples::<6>("docs/DEPLOYMENTS.md", &[]);
+    let [.., mut definition, _once] = examples::<7>("docs/DEPLOYMENTS.md", &[]);
     let fronts @ [nginx_port, haproxy_port] = free_ports();
     let ports = std::array::from_fn(|_| free_ports());
     let mut shop = open(&fleet, &definition, ports).await;
@@ -234,9 +248,33 @@ async fn no_change_of_a_service_costs_a_request() {
     shop.define(&definition.replacen('\n', "\nremoved = true\n", 1), 0);
     let mut stored = 0;
     for number in 0..MACHINES {
-        assert_eq!(shop.workspace.read(&format!("web-{number}/calls")), "disable\n");
+        assert_eq!(shop.workspace.read(&format!("web-{number}/calls")), "stop\n");
         assert!(!shop.dir(number).join(".live.releases").exists() && !shop.dir(number).join("live").is_symlink());
         stored += shop.workspace.read(&format!("web-{number}/.live.shared/uploads/orders")).lines().count();
     }
     assert_eq!(stored, results.iter().map(|(_, orders)| orders).sum::<usize>(), "each order is stored once");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nginx_recipe_skips_a_dead_machine_and_forwards_the_host() {
+    let [front, dead, alive, service] = free_ports();
+    // A listener with a full backlog drops SYNs, like a machine that is switched off.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind(loopback(dead)).unwrap();
+    let _listener = socket.listen(1).unwrap();
+    let _first = TcpStream::connect(loopback(dead)).await.unwrap();
+    let _second = TcpStream::connect(loopback(dead)).await.unwrap();
+
+    let balancer = with_machines(&recipe("nginx", 1), front, &[dead, alive]);
+    let locations = replace_ports(&recipe("nginx", 0), &[(8080, service)]);
+    let proxy = format!("server {{ listen 127.0.0.1:{alive}; {locations} }}");
+    let echo = format!("server {{ listen 127.0.0.1:{service}; return 200 $http_host; }}");
+    let _nginx = Nginx::start(&format!("{balancer} {proxy} {echo}"), front).await;
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    for _ in 0..2 {
+        let request = client.get(format!("http://127.0.0.1:{front}/")).header("Host", "shop.example");
+        let response = request.timeout(Duration::from_secs(30)).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "shop.example");
+    }
 }
