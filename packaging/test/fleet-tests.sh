@@ -6,6 +6,7 @@ FLEET_TESTS=(
     labels_select_the_machines
     scoped_token_cannot_publish_the_configuration
     wrong_health_command_aborts_at_one_machine
+    unit_gets_its_own_name
     new_machine_serves_the_application
     unconfined_peer_survives_an_upgrade_and_reloads
     confined_peer_keeps_deploying
@@ -76,6 +77,20 @@ wrong_health_command_aborts_at_one_machine() {
     prints 200 sort -u "$WORK/statuses"
     report "$(grep -c . "$WORK/statuses") requests during the aborted change, of which none failed"
     [ "$started" = "$(shop_invocations)" ]
+}
+
+# Copies a service's definition, with the guide's table for the unit as its first deployment.
+with_separate_unit() {
+    TABLE=$(example FLEET.md "Publish a unit separately" 1) awk '/^\[\[peer.service.deploy/ && !seen++ { print ENVIRON["TABLE"] } 1'
+}
+
+unit_gets_its_own_name() {
+    local name
+    as_admin control "cd dist/example && echo '# separate' >>shop/shop.service && $(grep -o 'grapevine push shop/[^`]*' docs/FLEET.md)"
+    with_separate_unit <"$RELEASE/example/fleet/shop.toml" | as_admin control "cat >dist/example/fleet/shop.toml"
+    as_admin control "grapevine push dist/example/fleet --wait 3m"
+    for name in "${SHOPS[@]}"; do on "$name" grep -x '# separate' /etc/systemd/system/shop.service; done
+    all_shops_serve "version 1"
 }
 
 new_machine_serves_the_application() {

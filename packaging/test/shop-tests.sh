@@ -61,10 +61,8 @@ shop_opens_behind_two_balancers() {
     for number in "${!TILLS[@]}"; do boot_bare "${TILLS[number]}" "10.0.0.$((42 + number))"; done
     for number in 0 1 2 3; do join_till "${TILLS[number]}"; done
 
-    {
-        example DEPLOYMENTS.md "Run a service of several names" 1
-        example FLEET.md "Publish a unit separately" 1 | sed 's|admin/|ci/|'
-    } | as_admin office "mkdir fleet && cat >fleet/shop.toml"
+    example DEPLOYMENTS.md "Run a service of several names" 1 | sed '/^unit = /a unit-file = "shop.service"' | with_separate_unit |
+        sed 's|admin/|ci/|' | as_admin office "mkdir fleet && cat >fleet/shop.toml"
     as_admin office "sed '/^DynamicUser/d; s|shop.py|-S & /srv/shop 8080|' example/shop/shop.service >shop.service"
     as_admin office "mkdir shop && cat >shop/shop.py && printf one >shop/page && printf red >shop.env" <server/tests/it/manual/shop/shop.py
     as_admin office "for name in fleet shop shop.env shop.service; do grapevine push \$name --wait 2m; done"
@@ -97,21 +95,20 @@ restart_peer_in_soak() {
 }
 
 shop_gets_a_key_and_two_names_at_once() {
-    # The unit's reload and the service's each start it once.
-    prints "2 2 2 2 0" shop_starts
+    prints "1 1 1 1 0" shop_starts
     printf '[[peer.service.deploy]]\nname = "ci/shop.key"\npath = "/srv/shop/key"\n' | as_admin office "cat >>fleet/shop.toml"
     as_admin office "grapevine push fleet --wait 2m && printf key >shop.key && grapevine push shop.key --wait 2m"
     as_admin office "printf two >shop/page && printf blue >shop.env && grapevine push shop && grapevine push shop.env"
     eventually restart_peer_in_soak
     as_admin office "grapevine status --wait 3m"
     prints "two blue key" on office curl --silent http://127.0.0.1:8088/
-    prints "5 5 5 5 0" shop_starts
+    prints "4 4 4 4 0" shop_starts
 }
 
 shop_moves_a_path_rolls_back_and_grows() {
     as_admin office "sed -i 's|/srv/shop/env|&ironment|' fleet/shop.toml && grapevine push fleet --wait 2m"
     as_admin office "grapevine rollback shop --wait 2m"
-    prints "7 7 7 7 0" shop_starts
+    prints "6 6 6 6 0" shop_starts
     join_till till5
     eventually prints "one blue key" on till5 curl --silent http://127.0.0.1:8080/
     as_admin office "grapevine status --wait 2m"
@@ -139,6 +136,7 @@ removed_shop_keeps_its_orders() {
     for name in "${TILLS[@]}"; do
         prints inactive on "$name" systemctl is-active shop
         on "$name" test ! -e /srv/shop/.live.releases
+        on "$name" test ! -e /etc/systemd/system/shop.service
         on "$name" cat /srv/shop/.live.shared/uploads/orders >>"$WORK/orders"
         on "$name" systemctl stop grapevine-peer
     done

@@ -9,6 +9,7 @@ TUTORIAL_TESTS=(
     tutorial_stops_a_broken_release_at_one_machine
     tutorial_rolls_back
     tutorial_drains_around_every_restart
+    tutorial_unit_restarts_after_a_crash
     tutorial_takes_ten_commands_and_one_per_machine
     first_user_holds_a_machine
 )
@@ -66,7 +67,7 @@ observe() {
     OBSERVERS+=($!)
 }
 
-# Watches each machine's /ready, and sends requests through the load balancer that the tutorial links to.
+# Watches each machine's port, and sends requests through the load balancer that the tutorial links to.
 start_observers() {
     local number
     {
@@ -75,7 +76,7 @@ start_observers() {
     } | on laptop tee /etc/haproxy/haproxy.cfg
     on laptop systemctl start haproxy
     observe http://127.0.0.1:8088/ "$WORK/balanced"
-    for number in "${!SHOPS[@]}"; do observe "http://10.0.0.$((32 + number)):8080/ready" "$WORK/ready-${SHOPS[number]}"; done
+    for number in "${!SHOPS[@]}"; do observe "http://10.0.0.$((32 + number)):8080/" "$WORK/direct-${SHOPS[number]}"; done
 }
 
 all_shops_serve() {
@@ -102,9 +103,9 @@ tutorial_stops_a_broken_release_at_one_machine() {
     local name
     exits_with 1 enter control "$(step "5. Break it" 1)" | tee "$WORK/report"
     grep -Fx "$(step "5. Break it" 2)" "$WORK/report"
-    prints 1 grep -cP '^  shop\d  failed  health: ' "$WORK/report"
+    prints 1 grep -cP '^  shop\d  failed  health: shop\.service has crashed: FileNotFoundError' "$WORK/report"
     BROKEN_SHOP=$(grep -oP '^  \Kshop\d(?=  failed )' "$WORK/report")
-    for name in "${SHOPS[@]}"; do shop_log "$name" FileNotFoundError | sed "s/.*/$name/"; done | prints "$BROKEN_SHOP" cat
+    for name in "${SHOPS[@]}"; do shop_log "$name" FileNotFoundError | sed "s/.*/$name/"; done | prints "$BROKEN_SHOP" uniq
     all_shops_serve "version 2"
 }
 
@@ -113,22 +114,37 @@ tutorial_rolls_back() {
     all_shops_serve "version 1"
 }
 
+# Prints a machine's drains and the starts of its application in order, on one line.
+drains_and_starts() {
+    on "$1" journalctl --unit shop --unit grapevine-drain@8080 --output cat |
+        sed -n 's/^Finished .*Grapevine.*/drain/p; s/^Started shop.*/start/p; s/^Stopped .*Grapevine.*/undrain/p' | xargs
+}
+
 tutorial_drains_around_every_restart() {
-    local name starts drains
+    local name expected drains change="drain start undrain"
     touch "$WORK/observed"
     wait "${OBSERVERS[@]}"
     for name in "${SHOPS[@]}"; do
         # Two versions and the rollback. One machine also started the broken release, and reverted it within the same drain.
-        starts=3 drains=2
-        if [ "$name" = "$BROKEN_SHOP" ]; then starts=5 drains=3; fi
-        prints "$(yes 'starting, drained: True' | head -n "$starts")" shop_log "$name" ^starting
-        # Status 000 is a failed connection, which may follow only a 503.
-        uniq "$WORK/ready-$name" | xargs | tee "$WORK/states"
-        grep -Ex "200( 503( 000| 503)* 200){$drains}" "$WORK/states"
+        expected="$change $change $change" drains=2
+        if [ "$name" = "$BROKEN_SHOP" ]; then expected="$change $change drain start start undrain $change" drains=3; fi
+        prints "$expected" drains_and_starts "$name"
+        # Status 000 is a refused connection.
+        uniq "$WORK/direct-$name" | xargs | tee "$WORK/states"
+        grep -Ex "200( 000 200){$drains}" "$WORK/states"
     done
     prints 200 sort -u "$WORK/balanced"
     report "$(grep -c . "$WORK/balanced") requests through the load balancer, of which none failed"
     on laptop systemctl stop haproxy
+}
+
+tutorial_unit_restarts_after_a_crash() {
+    prints enabled on shop1 systemctl is-enabled shop
+    on shop1 systemctl kill --signal KILL shop
+    eventually prints 1 on shop1 systemctl show --value --property NRestarts shop
+    eventually prints 200 http_status shop1 8080/healthz
+    eventually as_admin control "grep 'shop1.*shop.service' <(grapevine status shop)"
+    eventually as_admin control "grapevine status shop"
 }
 
 tutorial_takes_ten_commands_and_one_per_machine() {

@@ -1,10 +1,8 @@
-"""Serves the file `page`, a health check for Grapevine at /healthz, and one for a load balancer at /ready."""
+"""Serves the file `page`, and a health check at /healthz."""
 
 import http.server
 import pathlib
 
-DRAINED = pathlib.Path("/srv/shop/drained")
-print("starting, drained:", DRAINED.exists(), flush=True)
 PAGE = pathlib.Path("page").read_bytes()
 
 
@@ -13,7 +11,6 @@ class Shop(http.server.BaseHTTPRequestHandler):
         status, body = {
             "/": (200, PAGE),
             "/healthz": (200, b"ok\n"),
-            "/ready": (503, b"drained\n") if DRAINED.exists() else (200, b"ok\n"),
         }.get(self.path.partition("?")[0], (404, b"not found\n"))
         self.send_response(status)
         self.send_header("Content-Length", str(len(body)))
