@@ -1,0 +1,1 @@
+navigator.sendBeacon("/beacon?page=" + encodeURIComponent("version 1"));
