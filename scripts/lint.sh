@@ -12,7 +12,7 @@ have shellcheck || { have apt-get && apt_install shellcheck; } || die "shellchec
 
 # The scripts of release 0.1.0 are exempt. Every other script is checked.
 scripts=(packaging/debian/{postinst,prerm,postrm} packaging/install.sh packaging/openrc/grapevine packaging/test/*.sh scripts/compat/*.sh)
-scripts+=(server/crates/testbed/src/hook.sh scripts/no-services/intercept.sh)
+scripts+=(server/crates/testbed/src/hook.sh scripts/no-services/intercept.sh packaging/example/static/build.sh)
 for script in scripts/*.sh; do
     case $(basename "$script" .sh) in
         build | fuzz | pictures | progress | say | test | test-setup | wasm-setup | web-build) ;;
@@ -36,10 +36,14 @@ have_python_linters() {
     cmp -s "$REQUIREMENTS" "$VENV/installed.txt" && "$VENV/bin/python" -m mypy --version >/dev/null 2>&1
 }
 
+# The second run of mypy has no types for Django, which is not installed.
 check_python() {
-    "$VENV/bin/ruff" check --quiet --no-cache --config bench/fleet/pyproject.toml bench/fleet scripts/*.py &&
-        "$VENV/bin/ruff" format --check --quiet --no-cache --config bench/fleet/pyproject.toml bench/fleet scripts/*.py &&
-        "$VENV/bin/python" -m mypy --strict --config-file bench/fleet/pyproject.toml --cache-dir "$VENV/cache" bench/fleet scripts/*.py
+    local sources=(bench/fleet scripts/*.py packaging/test/*.py) django=packaging/example/django/orders
+    local mypy=("$VENV/bin/python" -m mypy --strict --config-file bench/fleet/pyproject.toml --cache-dir "$VENV/cache")
+    "$VENV/bin/ruff" check --quiet --no-cache --config bench/fleet/pyproject.toml "${sources[@]}" "$django" &&
+        "$VENV/bin/ruff" format --check --quiet --no-cache --config bench/fleet/pyproject.toml "${sources[@]}" "$django" &&
+        "${mypy[@]}" "${sources[@]}" &&
+        "${mypy[@]}" --ignore-missing-imports --allow-subclassing-any "$django"
 }
 
 check_format() {

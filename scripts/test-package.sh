@@ -4,6 +4,7 @@
 #   scripts/test-package.sh [--binary FILE]...   test these binaries instead of those of scripts/dist.sh
 #
 # GRAPEVINE_LAST_PACKAGE names the Debian package of release 0.5.0, which is otherwise built.
+# GRAPEVINE_TEST_PARTS selects parts of packaging/test/run.sh, such as "django node".
 set -euo pipefail
 scripts=$(dirname "${BASH_SOURCE[0]}")
 if [ $# = 0 ]; then "$scripts/dist.sh"; else "$scripts/package.sh" "$@"; fi
@@ -15,7 +16,7 @@ cd "$scripts/.."
 . scripts/old-releases.sh
 
 grep -qx ID=debian /etc/os-release || die "the package test needs Debian"
-apt_install debootstrap iproute2 qemu-user-static
+apt_install debootstrap iproute2 python3-venv qemu-user-static
 
 if [ -z "$last_package" ]; then
     build_release 0.5.0 "$TARGET/compat/target"
@@ -33,5 +34,6 @@ else
     say "skipped the Compose file: Docker Compose not found in PATH"
 fi
 
+read -ra parts <<<"${GRAPEVINE_TEST_PARTS:-}"
 as_root env GRAPEVINE_BEGAN="$GRAPEVINE_BEGAN" GRAPEVINE_TEST_ROOTS="${GRAPEVINE_TEST_ROOTS:-}" \
-    packaging/test/isolate.sh packaging/test/run.sh "$TARGET/$([ $# = 0 ] && echo dist || echo package)" "$last_package"
+    packaging/test/isolate.sh packaging/test/run.sh "$TARGET/$([ $# = 0 ] && echo dist || echo package)" "$last_package" "${parts[@]}"

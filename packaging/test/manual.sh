@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Runs the manual's examples: all of TUTORIAL.md, FLEET.md and SERVICE.md, and those on other pages that involve systemd.
+# Runs the manual's examples: all of TUTORIAL.md, FLEET.md, SERVICE.md, APPLICATIONS.md and BALANCERS.md, and those on other
+# pages that involve systemd.
 
 # example PAGE HEADING NUMBER: prints a block of a page in docs, and records that it was tested.
 example() {
@@ -20,6 +21,10 @@ follow() {
 invitation_in() { grep -o 'gv1\.[^[:space:]]*' <<<"$1"; }
 
 every_example_was_followed() {
-    local required='^docs/(TUTORIAL|FLEET|SERVICE)\.md#|\t.*(systemctl|journalctl|\[Service\])'
+    local required='^docs/(TUTORIAL|FLEET|SERVICE|APPLICATIONS|BALANCERS)\.md#|\t.*(systemctl|journalctl|\[Service\])'
+    if [ "${PARTS[*]}" != "${ALL_PARTS[*]}" ]; then
+        report "skipped, because it needs all parts"
+        return
+    fi
     prints "" comm -23 <(manual_lines README.md docs/*.md | grep -P "$required" | cut -f 1 | sort -u) <(sort -u "$WORK/followed")
 }
