@@ -4,7 +4,8 @@
 ROOTS=${GRAPEVINE_TEST_ROOTS:-$WORK/roots}
 # A clean environment keeps the caller's GRAPEVINE_ variables out of the tests.
 CLEAN_ENV=(env -i PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin LANG=C.UTF-8 DEBIAN_FRONTEND=noninteractive)
-MACHINE_PACKAGES="ca-certificates curl dbus dnsmasq-base haproxy man-db nginx-light openssh-server polkitd python3 sudo systemd systemd-sysv"
+MACHINE_PACKAGES="ca-certificates curl dbus dnsmasq-base haproxy iproute2 man-db nftables nginx-light nodejs"
+MACHINE_PACKAGES+=" openssh-server polkitd python3 python3-pip python3-venv sudo systemd systemd-sysv"
 
 # provision ROOT SCRIPT: runs a shell script in ROOT, on the host's network.
 provision() {
@@ -29,7 +30,7 @@ create_roots() {
         chmod +x /usr/sbin/policy-rc.d
         apt-get install --yes --no-install-recommends '"$MACHINE_PACKAGES"'
         rm /usr/sbin/policy-rc.d
-        systemctl disable haproxy nginx ssh
+        systemctl disable haproxy nftables nginx ssh
         : >/etc/machine-id
         useradd --create-home admin
         echo "admin ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/admin
