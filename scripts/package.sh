@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a tarball and a Debian package for each binary, with SHA256SUMS, install.sh and the tutorial's example.
+# Builds a tarball and a Debian package for each binary, with SHA256SUMS, install.sh and the examples.
 #
 #   scripts/package.sh                  build the release binary and package it
 #   scripts/package.sh --binary FILE    package an existing binary (repeatable). One must run on this machine.
@@ -47,7 +47,7 @@ stage_prefix() {
     install -D -m 755 "$BINARY" "$prefix/bin/grapevine"
     install -D -m 644 -t "$prefix/lib/systemd/system" packaging/systemd/*.service
     install -D -m 644 packaging/systemd/grapevine.sysusers "$prefix/lib/sysusers.d/grapevine.conf"
-    install -D -m 644 -t "$prefix/share/grapevine" packaging/grapevine.toml packaging/systemd/unconfined.conf
+    install -D -m 644 -t "$prefix/share/grapevine" packaging/grapevine.toml packaging/systemd/*.conf
     install -D -m 644 -t "$prefix/share/grapevine/monitoring" packaging/monitoring/{alerts.yml,grafana.json}
     install -D -m 644 -t "$doc/docs" docs/*
     install -m 644 -t "$doc" README.md CHANGELOG.md
