@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod access;
+mod applications;
 mod automatic_republish;
 mod backup;
 mod bench;

@@ -1,0 +1,124 @@
+//! When the peer starts and stops the unit of `drain = { port = N }`, and which connections it waits for.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::time::Duration;
+
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
+use grapevine_testbed::wait::eventually;
+
+use crate::applications::shop::Shop;
+use crate::applications::{printed, push};
+
+fn keys(port: u16) -> String {
+    format!("unit = 'shop'\ndrain = {{ port = {port} }}")
+}
+
+fn drain_unit(port: u16) -> String {
+    format!("grapevine-drain@{port}")
+}
+
+/// Returns both ends of a new connection.
+fn connect(host: &str, port: u16) -> [TcpStream; 2] {
+    let listener = TcpListener::bind((host, port)).unwrap();
+    [TcpStream::connect((host, port)).unwrap(), listener.accept().unwrap().0]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn port_is_closed_only_around_a_restart_or_a_removal() {
+    let fleet = Fleet::cluster(0, &[]);
+    let [port] = free_ports();
+    let shop = Shop::start(&fleet, &keys(port)).await;
+    let close = format!("reload-or-restart {}", drain_unit(port));
+    let open = format!("stop {}", drain_unit(port));
+    let _exempt = connect("127.0.0.2", port);
+    let report = push(&shop.workspace, "two", 0);
+    assert!(!report.contains("keep-alive"), "{report}");
+    assert_eq!(shop.take_changes(), [close.as_str(), "restart shop", open.as_str()]);
+
+    shop.define(&format!("{}\nremoved = true", keys(port)));
+    eventually("the service is removed", async || !shop.workspace.path("live").is_symlink()).await;
+    eventually("the port is open", async || shop.workspace.read("systemd/changes").contains(&open)).await;
+    assert_eq!(shop.take_changes(), [close.as_str(), "stop shop", open.as_str()]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drained_machine_closes_its_port_again_after_a_reboot() {
+    let fleet = Fleet::cluster(0, &[]);
+    let [port] = free_ports();
+    let drain = drain_unit(port);
+    let mut shop = Shop::start(&fleet, &keys(port)).await;
+    shop.workspace.run("machines drain web-1 --wait 1m");
+    shop.machine.stop();
+    assert!(shop.is_active(&drain));
+
+    shop.systemctl("stop", &drain);
+    shop.systemctl("restart", "shop");
+    shop.machine.restart();
+    shop.wait_until_active(&drain).await;
+    shop.workspace.run("machines undrain web-1");
+    shop.wait_until_stopped(&drain).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn service_that_a_release_has_broken_closes_its_port_again_after_a_reboot() {
+    // The page `migration` also breaks the release that the peer reverts to.
+    const HEALTH: &str = "read -r page <page; [ $page != migration ] || : >../../sick; [ ! -e ../../sick ]";
+    let fleet = Fleet::cluster(0, &[]);
+    let [port] = free_ports();
+    let drain = drain_unit(port);
+    let service = format!("{}\nhealth = ['/bin/sh', '-c', '{HEALTH}']\ntimeout = '2s'", keys(port));
+    let mut shop = Shop::start(&fleet, &service).await;
+    push(&shop.workspace, "migration", 1);
+    shop.machine.stop();
+    assert!(shop.is_active(&drain));
+
+    shop.systemctl("stop", &drain);
+    shop.machine.restart();
+    shop.wait_until_active(&drain).await;
+    fs::remove_file(shop.workspace.path("sick")).unwrap();
+    shop.wait_until_stopped(&drain).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn port_that_changes_during_a_drain_does_not_stay_closed() {
+    let fleet = Fleet::cluster(0, &[]);
+    let [former, port] = free_ports();
+    let shop = Shop::start(&fleet, &keys(former)).await;
+    shop.workspace.run("machines drain web-1 --wait 1m");
+    assert!(shop.is_active(&drain_unit(former)));
+    shop.define(&keys(port));
+    shop.workspace.run("machines undrain web-1 --wait 1m");
+    shop.wait_until_stopped(&drain_unit(former)).await;
+
+    shop.take_changes();
+    push(&shop.workspace, "two", 0);
+    assert!(shop.take_changes().contains(&format!("reload-or-restart {}", drain_unit(port))));
+    assert!(!shop.is_active(&drain_unit(former)) && !shop.is_active(&drain_unit(port)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delay_waits_for_the_connection_of_a_local_proxy_and_warns_if_it_stays_open() {
+    let fleet = Fleet::cluster(0, &[]);
+    let [port] = free_ports();
+    let service = format!("unit = 'shop'\ndrain = {{ port = {port}, delay = true }}");
+    let shop = Shop::start(&fleet, &service).await;
+    let _exempt = connect("127.0.0.1", port);
+    let request = connect("127.0.0.2", port);
+    shop.workspace.write("code/page", "two");
+    shop.workspace.run("push code");
+    shop.wait_until_active(&format!("grapevine-delay@{port}")).await;
+    // Gives a peer that does not wait the time to show it.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(shop.workspace.read("live/page"), "one");
+    drop(request);
+    let report = printed(shop.workspace.expect(0, "status code --wait 1m"));
+    assert!(!report.contains("keep-alive"), "{report}");
+
+    shop.define(&format!("{service}\ntimeout = '3s'"));
+    let _idle = connect("127.0.0.2", port);
+    let report = push(&shop.workspace, "three", 0);
+    assert!(report.contains("keep-alive"), "{report}");
+    assert_eq!(shop.workspace.read("live/page"), "three");
+}

@@ -1,0 +1,95 @@
+//! One machine with the service `shop`, and a script in place of systemd.
+
+use std::fs;
+use std::process::Command;
+
+use grapevine_testbed::client::Workspace;
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::node::Node;
+use grapevine_testbed::process::{timers_divided_by, write_script};
+use grapevine_testbed::wait::{TIMEOUT, eventually};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::applications::push;
+
+/// The cause of a crash. As with gunicorn, it is not the journal's last line.
+pub(super) const CAUSE: &str = "ModuleNotFoundError: No module named 'payments'";
+
+/// The service deploys `alice/code` at `live`, without a soak.
+///
+/// The peer's `PATH` has only the stand-ins, so it cannot reach the real systemd. Every unit exists, and crashes at its
+/// start if the live page is `crash UNIT`. Files in the workspace's directory `systemd` cause further faults:
+///
+/// | File | Effect |
+/// |---|---|
+/// | `missing-UNIT` | The unit is not installed |
+/// | `denied-UNIT` | The peer may only look at the unit |
+/// | `disabled-UNIT` | The unit would not start at boot |
+/// | `not-booted` | systemd is not running |
+pub(super) struct Shop {
+    pub(super) machine: Node,
+    pub(super) workspace: Workspace,
+}
+
+impl Shop {
+    /// Starts a machine whose service has `keys`, and makes the page `one` live.
+    pub(super) async fn start(fleet: &Fleet, keys: &str) -> Self {
+        let workspace = Workspace::new(fleet);
+        workspace.write("systemd/traceback", format!("Traceback (most recent call last):\n{CAUSE}\nShutting down\n"));
+        fs::create_dir(workspace.path("bin")).unwrap();
+        for name in ["bin/systemctl", "bin/journalctl"] {
+            write_script(workspace.path(name), include_str!("systemd.sh"));
+        }
+        write_script(workspace.path("bin/nft"), "#!/bin/sh\n");
+        write_service(&workspace, keys);
+
+        let path = ("PATH".to_owned(), workspace.path("bin").display().to_string());
+        let machine = fleet.new_machine("web-1").variables([path, timers_divided_by(3)]);
+        let machine = machine.config(&workspace.path("peer.toml")).start().await;
+        workspace.run("policy code --stages 1 --soak 0");
+        push(&workspace, "one", 0);
+        let shop = Self { machine, workspace };
+        shop.take_changes();
+        shop
+    }
+
+    /// Replaces the keys of the service.
+    pub(super) fn define(&self, keys: &str) {
+        let peer = self.machine.process();
+        let count = peer.count("the deployments again");
+        write_service(&self.workspace, keys);
+        peer.signal(Signal::HUP);
+        peer.wait_for_log_count("the deployments again", count + 1, TIMEOUT);
+    }
+
+    /// Changes a unit without the peer. The verb `crash-and-restart` is a crash under `Restart=always`.
+    pub(super) fn systemctl(&self, verb: &str, unit: &str) {
+        let mut command = Command::new(self.workspace.path("bin/systemctl"));
+        assert!(command.arg(verb).arg(format!("{unit}.service")).status().unwrap().success());
+    }
+
+    pub(super) fn is_active(&self, unit: &str) -> bool {
+        self.workspace.read(&format!("systemd/{unit}.service")).starts_with("active")
+    }
+
+    pub(super) async fn wait_until_active(&self, unit: &str) {
+        eventually(&format!("{unit} is active"), async || self.is_active(unit)).await;
+    }
+
+    pub(super) async fn wait_until_stopped(&self, unit: &str) {
+        eventually(&format!("{unit} has stopped"), async || !self.is_active(unit)).await;
+    }
+
+    /// Returns `VERB UNIT` for each start or stop since the last call. Commands that had no effect are left out.
+    pub(super) fn take_changes(&self) -> Vec<String> {
+        let changes = self.workspace.read("systemd/changes");
+        self.workspace.write("systemd/changes", "");
+        changes.lines().map(str::to_owned).collect()
+    }
+}
+
+fn write_service(workspace: &Workspace, keys: &str) {
+    let deployment = json!(format!("alice/code={}", workspace.path("live").display()));
+    workspace.write("peer.toml", format!("[[peer.service]]\nname = 'shop'\ndeploy = {deployment}\n{keys}\n"));
+}
