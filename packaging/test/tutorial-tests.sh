@@ -71,7 +71,7 @@ observe() {
 start_observers() {
     local number
     {
-        drain_recipe 5 | grep -v '^ *server '
+        example BALANCERS.md HAProxy 1 | grep -v '^ *server '
         for number in "${!SHOPS[@]}"; do echo "    server ${SHOPS[number]} 10.0.0.$((32 + number)):8080"; done
     } | on laptop tee /etc/haproxy/haproxy.cfg
     on laptop systemctl start haproxy
