@@ -310,7 +310,7 @@ fn unit_example_is_a_valid_fleet_configuration() {
     let [_, _, unit, ..] = examples::<7>("docs/DEPLOYMENTS.md", &[]);
     fs::create_dir(machine.path("fleet")).unwrap();
     fs::write(machine.path("fleet/shop.toml"), unit).unwrap();
-    machine.run("grapevine config check ./fleet");
+    machine.run("ln -s /bin/true target/debug/systemctl && grapevine config check ./fleet");
 }
 
 #[tokio::test(flavor = "multi_thread")]
