@@ -153,7 +153,10 @@ impl Deployer {
             return Err(problems.join("\n"));
         }
         // The failures so far are no fault of this configuration.
-        self.statuses.lock().slots.values_mut().for_each(|slot| slot.is_changed = false);
+        for slot in self.statuses.lock().slots.values_mut() {
+            slot.is_changed = false;
+            slot.inherited = slot.report.as_ref().and_then(Report::stranded);
+        }
         Ok(())
     }
 
@@ -207,7 +210,9 @@ impl Deployer {
         let statuses = self.statuses.lock();
         let views = statuses.views(&candidates);
         let others = views.iter().zip(statuses.slots.values()).filter(|(it, _)| it.target.source != Source::ConfigFrom);
-        others.filter(|(_, slot)| slot.is_changed || slot.is_outdated).find_map(|(view, _)| find(view.adoption()))
+        others
+            .filter(|(_, slot)| slot.is_changed || slot.is_outdated)
+            .find_map(|(view, slot)| find(view.adoption(slot.inherited.as_ref())))
     }
 
     pub(super) async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {

@@ -6,7 +6,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::trial::Progress;
 
-use crate::deploy::sequence::host::{Fit, Report, Wanted};
+use crate::deploy::sequence::host::{Fit, Outcome, Report, Wanted};
 use crate::deploy::target::{Removal, Source, Target};
 
 /// One deployment of the machine.
@@ -101,14 +101,20 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         self.is_serving() && has_version && !has_candidate && !self.wanted.is_unsettled
     }
 
-    pub fn adoption(&self) -> Adoption {
+    /// `inherited` is its [`Report::stranded`] from before the fleet configuration.
+    ///
+    /// Suppose that a name's move has failed on one machine, whose configuration has stayed. No later configuration tries that
+    /// version again, so counting the failure against each would keep them all from the fleet.
+    pub fn adoption(&self, inherited: Option<&Outcome>) -> Adoption {
         let Some(report) = self.report.filter(|it| it.fit != Fit::Unknown && !self.wanted.is_outdated) else {
             return Adoption::Applying;
         };
         let name = self.target.name();
         match self.target.removal {
             _ if report.hold.is_held || report.is_in_maintenance => Adoption::Applied,
-            None => self.progress(report).unwrap_or_else(|problem| Adoption::Failed(format!("{name} {problem}"))),
+            None => {
+                self.progress(report, inherited).unwrap_or_else(|problem| Adoption::Failed(format!("{name} {problem}")))
+            }
             Some(Removal::Stopped) if report.has_stop_failed => {
                 Adoption::Failed(format!("{name} was not removed: {}", report.health.reason().unwrap_or_default()))
             }
@@ -120,7 +126,7 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         }
     }
 
-    fn progress(&self, report: &Report) -> Result<Adoption, String> {
+    fn progress(&self, report: &Report, inherited: Option<&Outcome>) -> Result<Adoption, String> {
         let latest = self.wanted.latest.as_ref();
         let is_failing = report.is_check_unproven && report.health > Health::Unknown;
         let has_candidate = report.runs.as_ref().is_some_and(|runs| runs.rollout.is_some());
@@ -132,6 +138,8 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         let is_overtaken =
             report.runs.as_ref().zip(latest).is_some_and(|(runs, it)| has_candidate && runs.version > it.version);
         let is_due = latest.is_some() && report.awaited.is_none() && !is_overtaken;
+        let is_new = inherited.is_none() || inherited != report.outcome.as_ref();
+
         match self.result() {
             // A machine that is catching up may need the latest version for its new check.
             None if is_due && (report.fit != Fit::Current || is_failing) => {
@@ -140,10 +148,12 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
             None if latest.is_none() && report.fit == Fit::Inherited => {
                 Err("fails in place of another deployment: it has not been published".to_owned())
             }
-            Some(Err(reason)) if report.fit == Fit::Inherited => {
+            Some(Err(reason)) if is_new && report.fit == Fit::Inherited => {
                 Err(format!("fails in place of another deployment: {reason}"))
             }
-            Some(Err(reason)) if report.fit == Fit::Absent && report.has_started && !self.wanted.is_stalled => {
+            Some(Err(reason))
+                if is_new && report.fit == Fit::Absent && report.has_started && !self.wanted.is_stalled =>
+            {
                 Err(format!("fails in the running service: {reason}"))
             }
             _ if is_failing => Err(format!("has become unhealthy: {}", report.health.reason().unwrap_or_default())),
@@ -163,6 +173,12 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
 }
 
 impl Report {
+    /// Returns the failure that has left the deployment without a release of its own.
+    pub fn stranded(&self) -> Option<Outcome> {
+        let failure = self.outcome.clone().filter(|it| matches!(it.result, Some(Err(_))));
+        if matches!(self.fit, Fit::Inherited | Fit::Absent) { failure } else { None }
+    }
+
     pub(super) fn is_serving(&self) -> bool {
         self.live.is_some() && self.runs.is_some() && !matches!(self.health, Health::ReloadFailed(_))
     }

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use crate::deploy::candidates::Candidates;
 use crate::deploy::ordering::View;
 use crate::deploy::record::{describe, least_advanced};
-use crate::deploy::sequence::host::{Report, Wanted};
+use crate::deploy::sequence::host::{Outcome, Report, Wanted};
 use crate::deploy::service_reports::ServiceReports;
 use crate::deploy::target::{Source, Target};
 use crate::results::Summary;
@@ -59,6 +59,8 @@ pub(super) struct Slot {
     pub(super) is_outdated: bool,
     /// Whether its definition has changed since the fleet configuration was last judged.
     pub(super) is_changed: bool,
+    /// Its failure from before the latest fleet configuration.
+    pub(super) inherited: Option<Outcome>,
     /// The names that must be live before it changes.
     pub(super) awaited: Vec<QualifiedName>,
     /// `None` until the deployment's state has been read.
@@ -85,6 +87,7 @@ impl Statuses {
             added_ms: clock::now_ms(),
             is_outdated: false,
             is_changed: true,
+            inherited: None,
             awaited: Vec::new(),
             report: None,
             unhealthy: None,

@@ -41,7 +41,10 @@ impl Handle {
 
     async fn run_built_in(&self, step: Step) -> bool {
         if step == Step::Check {
-            self.0.lock().slots.iter_mut().for_each(|slot| slot.is_changed = false);
+            for slot in &mut self.0.lock().slots {
+                slot.is_changed = false;
+                slot.inherited = slot.report.as_ref().and_then(Report::stranded);
+            }
         }
         let Report { activity, runs, .. } = self.0.lock().report(FLEET).cloned().unwrap_or_default();
         let is_on_probation = activity == Activity::Activating || runs.is_some_and(|runs| runs.rollout.is_some());

@@ -8,7 +8,7 @@ use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
 use grapevine_deploy::deploy::ordering::{Adoption, View};
-use grapevine_deploy::deploy::sequence::host::{Report, Task, Wanted};
+use grapevine_deploy::deploy::sequence::host::{Outcome, Report, Task, Wanted};
 use grapevine_deploy::deploy::service_reports::ServiceReports;
 use grapevine_deploy::deploy::target::Target;
 use shared::ids::{ContentHash, Version};
@@ -90,6 +90,7 @@ pub(crate) struct Slot {
     pub(crate) report: Option<Report>,
     /// Whether the latest fleet configuration has changed it.
     pub(crate) is_changed: bool,
+    pub(crate) inherited: Option<Outcome>,
 }
 
 #[derive(Debug)]
@@ -212,7 +213,7 @@ impl Machine {
     /// The fleet configuration's built-in health check. Returns `None` while it waits for the service.
     pub(crate) fn judge_configuration(&mut self, is_on_probation: bool) -> Option<bool> {
         let changed = self.slots.iter().filter(|slot| slot.is_changed || self.wanted[CODE].is_outdated);
-        let adoptions: Vec<_> = changed.map(|slot| self.view(slot).adoption()).collect();
+        let adoptions: Vec<_> = changed.map(|slot| self.view(slot).adoption(slot.inherited.as_ref())).collect();
         let is_open = adoptions.iter().any(|it| matches!(it, Adoption::Applying | Adoption::Downloading));
         let is_unlisted = self.wanted.iter().any(|it| it.latest.is_none() && !it.is_unpublished);
         if is_open || is_unlisted || self.must_read || self.wanted[CODE].is_outdated {

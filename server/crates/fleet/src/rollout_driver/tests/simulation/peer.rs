@@ -232,7 +232,7 @@ impl Peer {
         if has_configuration {
             let target = Arc::new(Target::config_from(NAMES[FLEET].clone(), Path::new("/3")));
             let member = Member::new(Handle(Arc::clone(&self.machine), Arc::clone(&target)), Arc::clone(&target), None);
-            self.machine().configuration = Some(Slot { target, report: None, is_changed: false });
+            self.machine().configuration = Some(Slot { target, report: None, is_changed: false, inherited: None });
             self.configurer = Some(Box::pin(Sequence::new(vec![member], false, Rng::from_seed(rng.any())).run()));
         }
         self.start_sequence(rng);
@@ -258,6 +258,7 @@ impl Peer {
         let mut members = Vec::new();
         for target in service {
             let report = former.iter().find(|slot| slot.target.deployment.path == target.deployment.path);
+            let inherited = report.and_then(|slot| slot.report.as_ref().and(slot.inherited.clone()));
             let is_changed = report.is_none_or(|it| it.is_changed || it.target != target || it.report.is_none());
             let report =
                 report.and_then(|slot| slot.report.clone()).map(|it| Report { outcome: None, fit: Fit::Unknown, ..it });
@@ -270,7 +271,7 @@ impl Peer {
                 Arc::clone(&target),
                 report.clone(),
             ));
-            machine.slots.push(Slot { target, report, is_changed });
+            machine.slots.push(Slot { target, report, is_changed, inherited });
         }
         for name in (0..FLEET).filter(|name| known.iter().all(|target| index_of(target) != *name)) {
             let Wanted { revision, is_stopping, .. } = machine.wanted[name];

@@ -297,3 +297,8 @@ fn machine_that_was_down_takes_no_second_release_before_ready_has_answered() {
 fn table_that_was_undrained_by_hand_gets_a_result_while_another_fails() {
     replay(3039);
 }
+
+#[test]
+fn move_that_has_failed_earlier_does_not_fail_a_later_configuration() {
+    replay(4972);
+}
