@@ -60,11 +60,11 @@ fn has_key(bytes: &[u8]) -> bool {
     })
 }
 
-/// Applies to a name without readers in a cluster. `setting` is the way to give it readers.
-pub fn private_key_warning(name: &str, setting: &str) -> String {
+/// Applies to a name without readers in a cluster. `place` names the files, and `setting` is the way to give it readers.
+pub fn private_key_warning(name: &str, place: &str, setting: &str) -> String {
     format!(
-        "{name} contains a private key, and every machine in the cluster can read a name without {setting}. If the key \
-         has been published, replace it and push it under a new name with {setting}"
+        "{name} contains a private key{place}, and every machine in the cluster can read a name without {setting}. If \
+         the key has been published, replace it and push it under a new name with {setting}"
     )
 }
 

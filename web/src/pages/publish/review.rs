@@ -78,7 +78,7 @@ impl Review {
         if let Some(file) = file {
             let may_be_in_cluster = session.in_cluster.get_untracked() != Some(false);
             if readers.is_none() && may_be_in_cluster && folder::has_private_key(file.clone()).await? {
-                warnings.insert(0, private_key_warning(name, "readers"));
+                warnings.insert(0, private_key_warning(name, "", "readers"));
             } else if readers.is_none() && is_private(&file.name()) {
                 warnings.insert(0, format!("{} is usually private, and every machine can read this name", file.name()));
             }

@@ -171,7 +171,7 @@ impl Session {
             return self.warn_without_readers(readers).await;
         }
         let warnings = if spooled.is_none() { public_warnings(&request.path, source) } else { Vec::new() };
-        self.warn_if_public(name, file, keys, warnings).await;
+        self.warn_if_public(name, file, keys, source, warnings).await;
     }
 
     async fn prepare(&self, request: PushRequest) -> Result<Prepared, PublishError> {

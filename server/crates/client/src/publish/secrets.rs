@@ -10,13 +10,16 @@ use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_control::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
 use grapevine_tree::pack::Source;
-use shared::format::printable;
+use shared::content::tree_index::Listed;
+use shared::format::{listed, printable};
 use shared::wire::directory::is_private;
 use shared::wire::labels::Labels;
 use shared::wire::rest::FileOut;
 
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
+
+const BUFFER_BYTES: usize = 128 << 10;
 
 /// Returns the warnings about a source that apply if every machine can read its name.
 pub(super) fn public_warnings(path: &Path, source: &Source) -> Vec<String> {
@@ -41,6 +44,31 @@ fn private_file_warning(path: &Path, source: &Source) -> Option<String> {
     })
 }
 
+/// Returns `None` unless the source has a private key. For a directory, the text names the files: " in a.pem, b.pem".
+async fn find_key(source: &Arc<Source>) -> Result<Option<String>, PublishError> {
+    let source = Arc::clone(source);
+    let search = move || {
+        let mut reader = source.contents().reader();
+        let mut buffer = Vec::new();
+        let mut holders = Vec::new();
+        for Listed { entry, offset, .. } in source.contents().listing().entries() {
+            let mut search = KeySearch::default();
+            for at in (0..entry.size_bytes()).step_by(BUFFER_BYTES) {
+                buffer.resize(usize::try_from(entry.size_bytes() - at).unwrap_or(usize::MAX).min(BUFFER_BYTES), 0);
+                reader.read_exact_at(&mut buffer, offset + at)?;
+                search.feed(&buffer);
+            }
+            holders.extend(search.is_found().then(|| String::from_utf8_lossy(&entry.path).into_owned()));
+        }
+        Ok(holders)
+    };
+
+    let holders = spawn_blocking(search).await?.map_err(PublishError::Source)?;
+    Ok(holders
+        .first()
+        .map(|first| if first.is_empty() { String::new() } else { printable(&format!(" in {}", listed(&holders))) }))
+}
+
 impl Session {
     /// Says who can read a name whose readers were meant to come from `setting`, and refuses to make a key public.
     pub(super) async fn check_empty_readers(
@@ -57,15 +85,13 @@ impl Session {
             return Ok(());
         }
         // The upload skips the files that the cache knows.
-        let source = Arc::clone(source);
-        let search = move || {
-            let mut search = KeySearch::default();
-            source.write(&mut search).map(|()| search.is_found())
-        };
+        let holder = find_key(source).await?;
         let problem = format!("{setting} is empty, so every machine can read {name}");
-        if spawn_blocking(search).await?.map_err(PublishError::Source)? {
+        if let Some(holder) = holder {
             let remedy = "nothing was published. Give the readers, or remove that setting";
-            return Err(PublishError::Refused(format!("{problem}, which would contain a private key; {remedy}")));
+            return Err(PublishError::Refused(format!(
+                "{problem}, which would contain a private key{holder}; {remedy}"
+            )));
         }
         warn(&problem);
         Ok(())
@@ -77,6 +103,7 @@ impl Session {
         name: &Name,
         file: Option<&FileOut>,
         keys: &KeySearch,
+        source: &Arc<Source>,
         warnings: Vec<String>,
     ) {
         let is_public = async || match file {
@@ -90,7 +117,8 @@ impl Session {
             warn(&warning);
         }
         if keys.is_found() && matches!(self.client.has_cluster().await, Ok(true)) {
-            warn(&private_key_warning(name.as_str(), "--readers"));
+            let holder = find_key(source).await.ok().flatten().unwrap_or_default();
+            warn(&private_key_warning(name.as_str(), &holder, "--readers"));
         }
     }
 
