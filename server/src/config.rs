@@ -422,7 +422,8 @@ impl Layers<'_> {
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
         let reason = error.source().map(ToString::to_string).unwrap_or_default();
         let source = self.source_of(&flag, &value, &reason).map(|source| format!(" (from {source})"));
-        if is_secret(command, &flag) && !value.is_empty() {
+        let has_headers = ["service", "deploy"].contains(&flag.as_str()) && value.to_lowercase().contains("header");
+        if has_headers || (is_secret(command, &flag) && !value.is_empty()) {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
         // A second URL after one `--notify` is as secret as the first.

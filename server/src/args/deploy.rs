@@ -17,9 +17,10 @@ use shared::format::truncated;
 use shared::wire::deployment::Attributes;
 use shared::wire::labels::Labels;
 use toml::{Table, Value};
-use url::Url;
 
 pub(crate) mod service;
+mod systemd;
+mod url_check;
 
 use crate::args::system_users::{group_id, user_id};
 
@@ -110,6 +111,7 @@ pub(crate) fn complete(target: &Target) -> Option<Target> {
 pub(crate) fn parse(value: &Value, fleet: Option<Fleet<'_>>, existence: Existence) -> Result<Vec<Target>, String> {
     let mut table = table_of(value)?;
     let reader = Reader::new(&mut table, fleet, existence)?;
+    systemd::refuse(&table)?;
     let commands = reader.commands(&mut table)?;
     let is_paired = commands.drain.is_some() == commands.undrain.is_some();
     let target = reader.deployment(table, commands, KEYS)?;
@@ -173,14 +175,8 @@ impl<'a> Reader<'a> {
 
     fn health(self, value: &Value) -> Result<HealthCheck, String> {
         let first = items(value).first().and_then(|first| string(first).ok());
-        let Some(text) = first.filter(|text| text.contains("://") && !text.contains(' ')) else {
-            return self.command(value).map(HealthCheck::Command);
-        };
-        let url = Url::parse(text).map_err(|error| format!("invalid URL: {error}"))?;
-        if !["http", "https"].contains(&url.scheme()) || items(value).len() > 1 {
-            return Err("expected one http:// or https:// URL, or a command".to_owned());
-        }
-        Ok(HealthCheck::Url(url.into()))
+        let is_url = value.is_table() || first.is_some_and(|text| text.contains("://") && !text.contains(' '));
+        if is_url { url_check::parse(value) } else { self.command(value).map(HealthCheck::Command) }
     }
 
     fn commands(self, table: &mut Table) -> Result<Commands, String> {

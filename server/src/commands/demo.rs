@@ -19,7 +19,7 @@ use grapevine_base::hint::quote;
 use grapevine_base::shutdown::Tasks;
 use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
 use grapevine_control::wire::policy::{Policy, Stage};
-use grapevine_deploy::deploy::target::{HealthCheck, Service, Target};
+use grapevine_deploy::deploy::target::{HealthCheck, Service, Target, UrlOptions};
 use grapevine_deploy::deploy::{Deployer, Deployment, Options};
 use grapevine_p2p::peer::listener::bind;
 use grapevine_p2p::supervisor::Supervisor;
@@ -85,7 +85,7 @@ impl Workload for Demo {
         let stages = vec![Stage::Machines(1), Stage::Percent(50), Stage::ALL];
         let policy = Policy { stages, max_parallel: 2, soak_ms: SOAK_MS, ..Policy::default() };
         let target = Target {
-            health: Some(HealthCheck::Url(format!("http://{address}/{HEALTH_FILE}"))),
+            health: Some(HealthCheck::Url(format!("http://{address}/{HEALTH_FILE}"), UrlOptions::default())),
             service: Some(Service { name: NAME.to_owned(), policy: Some(policy), reload: None, stop: None }),
             ..deployment.into()
         };

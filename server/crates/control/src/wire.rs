@@ -26,6 +26,7 @@ pub mod service_status;
 pub mod set;
 pub mod slot;
 pub mod status_message;
+pub mod systemd;
 pub mod trial;
 pub mod turn;
 pub mod verdict;

@@ -114,6 +114,7 @@ fn unhealthy(reason: String) -> DeploymentReport {
             omitted: vec!["o/m".to_owned()],
             is_drained: true,
         }],
+        warnings: vec!["old".to_owned()],
     }
 }
 
@@ -227,7 +228,16 @@ fn record_of_grapevine_0_4_0_has_no_memberships_and_is_a_prefix_of_the_present_o
     let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-9-0.4.0");
     let record = unhealthy("down".to_owned());
     assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
-    let expected = ToServer::Deployment(DeploymentReport { memberships: Vec::new(), ..record });
+    let expected = ToServer::Deployment(DeploymentReport { memberships: Vec::new(), warnings: Vec::new(), ..record });
+    assert_eq!(ToServer::decode(frame), Ok(Some(expected)));
+}
+
+#[test]
+fn record_of_grapevine_0_5_0_has_no_warnings_and_is_a_prefix_of_the_present_one() {
+    let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-9-0.5.0");
+    let record = unhealthy("down".to_owned());
+    assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
+    let expected = ToServer::Deployment(DeploymentReport { warnings: Vec::new(), ..record });
     assert_eq!(ToServer::decode(frame), Ok(Some(expected)));
 }
 

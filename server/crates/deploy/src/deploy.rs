@@ -40,7 +40,7 @@ use crate::deploy::destination::Destination;
 use crate::deploy::error::DeployError;
 use crate::deploy::room::Room;
 use crate::deploy::sequence::host::{Outcome, Report, RoomRequest};
-use crate::deploy::status::Statuses;
+use crate::deploy::status::{Statuses, Warning};
 use crate::deploy::target::Target;
 use crate::results::{ExportResults, Requests};
 
@@ -52,7 +52,9 @@ pub mod destination;
 #[doc(hidden)] // internal
 pub mod effects;
 mod error;
+mod file_times;
 mod known;
+mod occupants;
 #[doc(hidden)] // internal
 pub mod ordering;
 #[doc(hidden)] // internal
@@ -75,6 +77,8 @@ mod slots;
 mod spare;
 mod status;
 mod symlinks;
+#[doc(hidden)] // internal
+pub mod systemd;
 #[doc(hidden)] // internal
 pub mod target;
 mod unpack;
@@ -337,6 +341,13 @@ impl Deployer {
     fn report_problem(&self, index: usize, code: ConditionCode, problem: Option<String>) {
         let mut statuses = self.statuses.lock();
         if statuses.set_problem(index, code, problem) {
+            self.results.set_summary(statuses.summary());
+        }
+    }
+
+    fn report_warning(&self, target: &Target, subject: Warning, text: Option<String>) {
+        let mut statuses = self.statuses.lock();
+        if statuses.set_warning(target, subject, text) {
             self.results.set_summary(statuses.summary());
         }
     }

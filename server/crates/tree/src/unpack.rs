@@ -34,6 +34,8 @@ pub mod skeleton;
 #[doc(hidden)]
 pub mod spare;
 mod stamp;
+#[doc(hidden)]
+pub mod times;
 mod writer;
 
 /// The allocation unit assumed when estimating disk usage.

@@ -8,12 +8,12 @@ use shared::wire::status::{MAX_DEPLOYMENTS, MAX_NAME_BYTES};
 use toml::{Table, Value};
 
 use super::{
-    Commands, Existence, Fleet, Reader, boolean, field, flag_value, items, refuse_rest, string, table_of, text_of,
-    tolerate,
+    Commands, Existence, Fleet, Reader, boolean, field, flag_value, items, refuse_rest, string, systemd, table_of,
+    text_of, tolerate,
 };
 
-const KEYS: &str =
-    "name, labels, reload, health, ready, drain, undrain, stop, policy, canary, timeout, removed and deploy";
+const KEYS: &str = "name, labels, unit, unit-file, reload, health, ready, drain, undrain, stop, policy, canary, \
+                    timeout, removed and deploy";
 const DEPLOYMENT_KEYS: &str =
     "name, path, after, check, reload, shared, hard-links, owner, group and mode; the others belong to the service";
 const POLICY_KEYS: &str = "stages, max-parallel, max-failures, soak and one-zone-at-a-time";
@@ -58,9 +58,12 @@ fn read(mut table: Table, reader: Reader<'_>) -> Result<Vec<Target>, String> {
         return Err("the service has too many deployments for such long commands; move those to scripts".to_owned());
     }
     let name = field(&mut table, "name", name)?;
-    let commands = reader.commands(&mut table)?;
-    let stop = field(&mut table, "stop", |value| reader.command(value))?;
-    let has_check = commands.health.is_some() || commands.ready.is_some();
+    let mut systemd = systemd::read(&mut table)?;
+    let mut commands = reader.commands(&mut table)?;
+    let mut stop = field(&mut table, "stop", |value| reader.command(value))?;
+    systemd::supply(&systemd, reader, &mut commands, &mut stop)?;
+
+    let has_check = commands.health.is_some() || commands.ready.is_some() || !systemd.units.is_empty();
     let policy = field(&mut table, "policy", policy)?.or_else(|| has_check.then(Policy::of_service));
     let is_removed = field(&mut table, "removed", boolean)?.unwrap_or(false);
     refuse_rest(&table, KEYS)?;
@@ -85,7 +88,15 @@ fn read(mut table: Table, reader: Reader<'_>) -> Result<Vec<Target>, String> {
             "removed: the service needs a stop command, or it would keep running without its releases".to_owned()
         );
     }
-    Ok(targets)
+
+    if let Some(first) = targets.first() {
+        let link = &first.deployment.path;
+        for (_, path) in &mut systemd.unit_files {
+            // The name may be the unit file itself.
+            *path = if link.ends_with(&path) { link.clone() } else { link.join(&path) };
+        }
+    }
+    Ok(targets.into_iter().map(|target| Target { systemd: systemd.clone(), ..target }).collect())
 }
 
 fn name(value: &Value) -> Result<String, String> {
@@ -116,6 +127,8 @@ fn stages(value: &Value) -> Result<Vec<Stage>, String> {
 
 #[cfg(test)]
 mod tests {
+    use grapevine_deploy::deploy::target::{HealthCheck, UrlOptions};
+
     use super::*;
 
     fn service(keys: &str, deployment_keys: &str) -> Result<Vec<Target>, String> {
@@ -133,7 +146,7 @@ mod tests {
         let reloads: Vec<_> =
             targets.iter().map(|it| it.deployment.reload.as_ref().unwrap().path.file_name().unwrap()).collect();
         assert_eq!(reloads, ["true", "false"]);
-        let url = grapevine_deploy::deploy::target::HealthCheck::Url("http://host/".to_owned());
+        let url = HealthCheck::Url("http://host/".to_owned(), UrlOptions::default());
         assert!(targets.iter().all(|target| target.health.as_ref() == Some(&url)));
     }
 
@@ -163,6 +176,23 @@ mod tests {
             (r#", reload = "true", removed = true"#, "", "removed: the service needs a stop command"),
             (", removed = true", r#", reload = "true""#, "removed: the service needs a stop command"),
             (r#", policy = { stages = "2,1" }"#, "", "policy: stages are cumulative"),
+            (r#", unit = "--all""#, "", r#"unit: "--all" is not the name"#),
+            (r#", unit = "shop*""#, "", r#"unit: "shop*" is not the name"#),
+            (r#", unit = "worker@""#, "", "unit: worker@.service is a template"),
+            (r#", unit = "grapevine-peer""#, "", "unit: the peer cannot manage its own unit"),
+            (r#", unit-file = "a.service""#, "", "unit-file: also set `unit`"),
+            (r#", unit = "a", unit-file = "../a.service""#, "", "unit-file: expected a path inside"),
+            (r#", drain = { port = "80; flush ruleset" }"#, "", "drain: port: expected one number"),
+            (", drain = { port = 0 }", "", "drain: port: expected one number"),
+            (
+                r#", drain = { port = 80 }, undrain = "true""#,
+                "",
+                "undrain: remove this key; the peer reopens the port itself",
+            ),
+            (", drain = { port = 80, delay = true }", "", "drain: a port drain needs `health`"),
+            (r#", drain = { port = 80, delay = true }, health = "http://127.0.0.2""#, "", "health: the drain would"),
+            (r#", health = { url = "http://a", headers = { A = "b\nc" } }"#, "", "health: headers: a: expected one"),
+            (", ready = { verify = false }", "", "ready: the table needs a url"),
             (", policy = { parallel = 1 }", "", r#"policy: unknown key "parallel""#),
         ] {
             let error = service(keys, deployment_keys).unwrap_err();

@@ -12,7 +12,13 @@ use crate::applications::shop::Shop;
 use crate::applications::{printed, push};
 
 fn keys(port: u16) -> String {
-    format!("unit = 'shop'\ndrain = {{ port = {port} }}")
+    format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}")
+}
+
+/// The page `migration` also breaks the release that the peer reverts to.
+fn fragile_keys(drain: &str) -> String {
+    const HEALTH: &str = "read -r page <page; [ $page != migration ] || : >../../sick; [ ! -e ../../sick ]";
+    format!("unit = 'shop'\ndrain = {{ {drain} }}\nhealth = ['/bin/sh', '-c', '{HEALTH}']\ntimeout = '2s'")
 }
 
 fn drain_unit(port: u16) -> String {
@@ -63,12 +69,10 @@ async fn drained_machine_closes_its_port_again_after_a_reboot() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn service_that_a_release_has_broken_closes_its_port_again_after_a_reboot() {
-    // The page `migration` also breaks the release that the peer reverts to.
-    const HEALTH: &str = "read -r page <page; [ $page != migration ] || : >../../sick; [ ! -e ../../sick ]";
     let fleet = Fleet::cluster(0, &[]);
     let [port] = free_ports();
     let drain = drain_unit(port);
-    let service = format!("{}\nhealth = ['/bin/sh', '-c', '{HEALTH}']\ntimeout = '2s'", keys(port));
+    let service = fragile_keys(&format!("port = {port}"));
     let mut shop = Shop::start(&fleet, &service).await;
     push(&shop.workspace, "migration", 1);
     shop.machine.stop();
@@ -102,7 +106,7 @@ async fn port_that_changes_during_a_drain_does_not_stay_closed() {
 async fn delay_waits_for_the_connection_of_a_local_proxy_and_warns_if_it_stays_open() {
     let fleet = Fleet::cluster(0, &[]);
     let [port] = free_ports();
-    let service = format!("unit = 'shop'\ndrain = {{ port = {port}, delay = true }}");
+    let service = format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port}, delay = true }}");
     let shop = Shop::start(&fleet, &service).await;
     let _exempt = connect("127.0.0.1", port);
     let request = connect("127.0.0.2", port);
@@ -121,4 +125,14 @@ async fn delay_waits_for_the_connection_of_a_local_proxy_and_warns_if_it_stays_o
     let report = push(&shop.workspace, "three", 0);
     assert!(report.contains("keep-alive"), "{report}");
     assert_eq!(shop.workspace.read("live/page"), "three");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn single_machine_whose_check_keeps_failing_stops_delaying_its_clients() {
+    let fleet = Fleet::cluster(0, &[]);
+    let [port] = free_ports();
+    let shop = Shop::start(&fleet, &fragile_keys(&format!("port = {port}, delay = true"))).await;
+    push(&shop.workspace, "migration", 1);
+    shop.wait_until_stopped(&format!("grapevine-delay@{port}")).await;
+    shop.workspace.expect(1, "status code");
 }

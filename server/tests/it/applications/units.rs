@@ -105,7 +105,11 @@ fn assert_fails_before_the_drain(shop: &Shop, fault: &str, remedy: &str) {
 async fn missing_unit_or_systemd_fails_with_its_remedy_before_the_drain() {
     let fleet = Fleet::cluster(0, &[]);
     let [port] = free_ports();
-    let shop = Shop::start(&fleet, &format!("unit = 'shop'\ndrain = {{ port = {port} }}\ntimeout = '1h'")).await;
+    let shop = Shop::start(
+        &fleet,
+        &format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}\ntimeout = '1h'"),
+    )
+    .await;
     assert_fails_before_the_drain(&shop, "missing-shop.service", "shop.service does not exist; install it");
     assert_fails_before_the_drain(&shop, &format!("missing-grapevine-drain@{port}.service"), "with install.sh");
     assert_fails_before_the_drain(&shop, "not-booted", "use commands for `reload` and `drain`");
@@ -121,7 +125,11 @@ async fn missing_permission_fails_with_its_remedy_before_the_drain() {
     }
     let fleet = Fleet::cluster(0, &[]);
     let [port] = free_ports();
-    let shop = Shop::start(&fleet, &format!("unit = 'shop'\ndrain = {{ port = {port} }}\ntimeout = '1h'")).await;
+    let shop = Shop::start(
+        &fleet,
+        &format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}\ntimeout = '1h'"),
+    )
+    .await;
     assert_fails_before_the_drain(&shop, "denied-shop.service", "install.sh --allow-unit shop");
     let remedy = format!("install.sh --allow-port {port}");
     assert_fails_before_the_drain(&shop, &format!("denied-grapevine-drain@{port}.service"), &remedy);

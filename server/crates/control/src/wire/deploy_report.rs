@@ -10,7 +10,7 @@ use crate::wire::service::{Membership, Presence, appended};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{Claim, HoldMark, Need, PolicyRecord};
 
-/// Maximum length of each text in a [`Definition`].
+/// Maximum length of each text in a [`Definition`], and of a warning.
 pub const MAX_DEFINITION_BYTES: usize = 512;
 /// Where the deployment of a fleet configuration is defined.
 pub const CONFIG_FROM: &str = "config-from";
@@ -35,6 +35,9 @@ pub struct DeploymentReport {
     /// One for each of `definitions`. Empty up to Grapevine 0.4.0.
     #[serde(default, deserialize_with = "appended")]
     pub memberships: Vec<Membership>,
+    /// What the operator should know although nothing has failed. Empty up to Grapevine 0.5.0.
+    #[serde(default, deserialize_with = "appended")]
+    pub warnings: Vec<String>,
 }
 
 /// A deployment on a machine.
@@ -124,6 +127,7 @@ impl DeploymentReport {
             awaited: None,
             definitions: Vec::new(),
             memberships: Vec::new(),
+            warnings: Vec::new(),
         }
     }
 
@@ -169,6 +173,7 @@ impl DeploymentReport {
             awaited: self.awaited.or(other.awaited),
             definitions: self.definitions.into_iter().chain(other.definitions).take(MAX_ITEMS).collect(),
             memberships: self.memberships.into_iter().chain(other.memberships).take(MAX_ITEMS).collect(),
+            warnings: self.warnings.into_iter().chain(other.warnings).take(MAX_ITEMS).collect(),
         }
     }
 }

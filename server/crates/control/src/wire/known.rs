@@ -1,5 +1,6 @@
 //! The format of a peer's `deployments.json`, which lists the deployments that it runs.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use shared::wire::deployment::Attributes;
 
 use crate::wire::deploy_report::CONFIG_FROM;
 use crate::wire::policy::Policy;
+use crate::wire::systemd::Systemd;
 
 /// A program's absolute path, and its arguments.
 pub type Command = (PathBuf, Vec<String>);
@@ -21,8 +23,12 @@ pub struct KnownDeployment {
     pub reload: Option<Command>,
     pub health: Option<Command>,
     pub health_url: Option<String>,
+    #[serde(default)]
+    pub health_options: UrlOptions,
     pub ready: Option<Command>,
     pub ready_url: Option<String>,
+    #[serde(default)]
+    pub ready_options: UrlOptions,
     pub drain: Option<Command>,
     pub undrain: Option<Command>,
     pub timeout_ms: u64,
@@ -38,6 +44,22 @@ pub struct KnownDeployment {
     pub removal: Option<Removal>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lack: Option<Lack>,
+    #[serde(default)]
+    pub systemd: Systemd,
+}
+
+/// The further keys of a check that is a URL.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UrlOptions {
+    /// The values may be secrets.
+    pub headers: BTreeMap<String, String>,
+    pub skips_verification: bool,
+}
+
+impl fmt::Debug for UrlOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UrlOptions").field("headers", &self.headers.keys()).finish_non_exhaustive()
+    }
 }
 
 /// A user, group or program of a table that the machine does not have yet, as when LDAP or a mount is late at boot.

@@ -1,6 +1,7 @@
 //! The services that a machine reports, and their form in the REST API.
 
 use std::fmt;
+use std::marker::PhantomData;
 
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{SeqAccess, Visitor};
@@ -45,21 +46,21 @@ pub struct ServiceOut {
     pub deployments: Vec<String>,
 }
 
-/// Reads the last field of a message, which peers up to Grapevine 0.4.0 do not send.
-pub(super) fn appended<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Membership>, D::Error> {
+/// Reads a list at the end of a message, which older peers do not send.
+pub(super) fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     let mut has_begun = false;
-    let read = deserializer.deserialize_seq(Memberships(&mut has_begun));
+    let read = deserializer.deserialize_seq(List(&mut has_begun, PhantomData));
     if has_begun { read } else { Ok(Vec::new()) }
 }
 
 /// Notes that the list is there, so that a damaged one is not taken for an absent one.
-struct Memberships<'a>(&'a mut bool);
+struct List<'a, T>(&'a mut bool, PhantomData<T>);
 
-impl<'de> Visitor<'de> for Memberships<'_> {
-    type Value = Vec<Membership>;
+impl<'de, T: Deserialize<'de>> Visitor<'de> for List<'_, T> {
+    type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list of memberships")
+        f.write_str("a list")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Self::Value, A::Error> {

@@ -123,7 +123,11 @@ impl Message for ToServer {
             Self::Trial(TrialReport { progress: Progress::Failed(failure), .. }) => {
                 limit("failure reason", failure.reason.len(), MAX_TEXT_BYTES)
             }
-            Self::Deployment(DeploymentReport { health, drift, policy, awaited, definitions, memberships, .. }) => {
+            Self::Deployment(record) => {
+                let DeploymentReport { health, drift, policy, awaited, definitions, memberships, warnings, .. } =
+                    record;
+                limit("warning list", warnings.len(), MAX_ITEMS)?;
+                warnings.iter().try_for_each(|text| limit("warning", text.len(), MAX_DEFINITION_BYTES))?;
                 limit("service list", memberships.len(), MAX_ITEMS)?;
                 memberships.iter().try_for_each(check_membership)?;
                 limit("awaited name", awaited.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;

@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::deploy::releases::has_releases;
 use crate::deploy::shared_paths::SharedPath;
-use crate::deploy::target::{HealthCheck, Service, Target};
+use crate::deploy::target::{HealthCheck, Service, Target, UrlOptions};
 use crate::deploy::{Deployment, Program};
 
 /// In the peer's data directory.
@@ -58,16 +58,17 @@ fn store(target: &Target) -> KnownDeployment {
         service,
         removal,
         lack,
+        systemd,
     } = target.clone();
     let Deployment { name, path, check, reload, timeout, attributes } = deployment;
     let command = |program: Option<Program>| program.map(|Program { path, args }| (path, args));
     let split = |check| match check {
-        Some(HealthCheck::Command(program)) => (Some(program), None),
-        Some(HealthCheck::Url(url)) => (None, Some(url)),
-        None => (None, None),
+        Some(HealthCheck::Command(program)) => (Some(program), None, UrlOptions::default()),
+        Some(HealthCheck::Url(url, options)) => (None, Some(url), options),
+        None => (None, None, UrlOptions::default()),
     };
-    let (health, health_url) = split(health);
-    let (ready, ready_url) = split(ready);
+    let (health, health_url, health_options) = split(health);
+    let (ready, ready_url, ready_options) = split(ready);
 
     KnownDeployment {
         name: name.to_string(),
@@ -76,8 +77,10 @@ fn store(target: &Target) -> KnownDeployment {
         reload: command(reload),
         health: command(health),
         health_url,
+        health_options,
         ready: command(ready),
         ready_url,
+        ready_options,
         drain: command(drain),
         undrain: command(undrain),
         timeout_ms: millis(timeout),
@@ -95,6 +98,7 @@ fn store(target: &Target) -> KnownDeployment {
         }),
         removal,
         lack,
+        systemd,
     }
 }
 
@@ -117,8 +121,12 @@ fn restore(known: KnownDeployment) -> Option<Target> {
     Some(Target {
         deployment,
         shared: known.shared.into_iter().map(|(path, is_directory)| SharedPath { path, is_directory }).collect(),
-        health: program(known.health).map(HealthCheck::Command).or(known.health_url.map(HealthCheck::Url)),
-        ready: program(known.ready).map(HealthCheck::Command).or(known.ready_url.map(HealthCheck::Url)),
+        health: program(known.health)
+            .map(HealthCheck::Command)
+            .or(known.health_url.map(|url| HealthCheck::Url(url, known.health_options))),
+        ready: program(known.ready)
+            .map(HealthCheck::Command)
+            .or(known.ready_url.map(|url| HealthCheck::Url(url, known.ready_options))),
         drain: program(known.drain),
         undrain: program(known.undrain),
         has_hard_links: known.has_hard_links,
@@ -128,5 +136,6 @@ fn restore(known: KnownDeployment) -> Option<Target> {
         service: known.service.map(service),
         removal: known.removal,
         lack: known.lack,
+        systemd: known.systemd,
     })
 }

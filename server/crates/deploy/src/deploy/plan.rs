@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use grapevine_control::wire::systemd::Systemd;
 use shared::wire::status::MAX_DEPLOYMENTS;
 
 use crate::deploy::target::{Removal, Target};
@@ -50,7 +51,15 @@ pub fn plan(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> 
             names.insert(target.name());
             // A drained machine would otherwise stay out of its load balancer.
             let undrain = target.undrain.clone().or_else(|| former(target)?.undrain.clone());
-            all.push(Target { undrain, ..target.clone() });
+            let earlier =
+                former(target).into_iter().flat_map(|it| it.systemd.drain.iter().chain(&it.systemd.former_drains));
+            let former_drains =
+                earlier.copied().filter(|drain| defined.iter().all(|it| it.systemd.drain != Some(*drain))).collect();
+            all.push(Target {
+                undrain,
+                systemd: Systemd { former_drains, ..target.systemd.clone() },
+                ..target.clone()
+            });
         }
     }
     all.extend(leaving);

@@ -16,8 +16,8 @@ use tracing::warn;
 
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{
-    Releases, damage_path, displaced_path, exposed_path, index_path, inventory_path, is_release_name, linked_path,
-    linked_release, load_inventory, placed_root, releases_in, scratch_path, spare_path,
+    Releases, damage_path, displaced_path, exposed_path, index_path, inventory_path, invocations_path, is_release_name,
+    linked_path, linked_release, load_inventory, placed_root, releases_in, scratch_path, spare_path,
 };
 use crate::deploy::seeds::unseed;
 use crate::deploy::shared_review::omitted_path;
@@ -26,8 +26,8 @@ use crate::deploy::shared_review::omitted_path;
 const MAX_LISTED: usize = 100;
 
 impl Releases {
-    /// Deletes the releases that neither the state nor the symlink refers to, except `prepared`, and the spares of all but
-    /// the live one.
+    /// Deletes the releases that neither the state, the symlink nor a process refers to, except `prepared`, and the spares
+    /// of all but the live one.
     pub(super) fn prune(&self, prepared: Option<&Release>) -> Result<(), DeployError> {
         let _spare = self.lock_spare();
         for release in self.find_unused(prepared)? {
@@ -55,7 +55,7 @@ impl Releases {
             }
         }
         let is_unused = |release: &PathBuf| release.file_name().is_some_and(|name| !kept.contains(&name));
-        Ok(releases_in(self.path()).filter(|it| is_unused(it) && !exposed_path(it).exists()).collect())
+        Ok(Self::vacant(releases_in(self.path()).filter(|it| is_unused(it) && !exposed_path(it).exists()).collect()))
     }
 
     pub(super) fn delete_release(&self, release: &Path) {
@@ -74,8 +74,9 @@ fn delete(release: &Path, placed: &[u64]) {
         warn!("[Deploy] {}", explain(&error));
     }
     let indexes = [index_path(release, false), index_path(release, true)];
-    for record in
-        indexes.into_iter().chain([omitted_path, linked_path, exposed_path, damage_path].map(|it| it(release)))
+    for record in indexes
+        .into_iter()
+        .chain([omitted_path, linked_path, exposed_path, damage_path, invocations_path].map(|it| it(release)))
     {
         drop(fs::remove_file(record));
     }

@@ -114,6 +114,11 @@ pub(super) fn exposed_path(release: &Path) -> PathBuf {
     release.with_extension("exposed")
 }
 
+/// Returns the list of the running invocations of units that began while a release was linked.
+pub(super) fn invocations_path(release: &Path) -> PathBuf {
+    release.with_extension("invocations")
+}
+
 /// Returns the list of the files that other releases have changed in a release.
 pub(super) fn damage_path(release: &Path) -> PathBuf {
     release.with_extension("damage")
@@ -243,6 +248,8 @@ impl Releases {
         self.unlink()?;
         self.save(&State::default())?;
         self.prune(None)?;
+        // The service has been stopped, and no later change would delete a release in which a process lingers.
+        releases_in(self.path()).for_each(|release| self.delete_release(&release));
         fs::remove_file(self.root.path.join(STATE_FILE))?;
         // The log names a release that could not be deleted.
         drop(fs::remove_dir(self.path()));

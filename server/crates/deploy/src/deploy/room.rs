@@ -100,7 +100,7 @@ impl Room {
         };
         let previous = state.releases.previous.as_ref().filter(|old| !is_needed(old)).map(|old| releases.dir(old));
         // Loading the state omits a release that is gone.
-        if let Some(previous) = previous.filter(|dir| helps(dir)) {
+        for previous in Releases::vacant(previous.into_iter().filter(|dir| helps(dir)).collect()) {
             info!("[Deploy] deleting {} to make room for a new release", previous.display());
             releases.delete_release(&previous);
         }

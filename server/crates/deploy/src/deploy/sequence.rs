@@ -58,7 +58,7 @@ pub struct Sequence<H: Host> {
     round_ms: u64,
     /// Why the latest attempt to save the state has failed, which is logged once.
     save_failure: Option<String>,
-    /// The attempts to run `drain` for an operator.
+    /// The attempts to run `drain` outside a change.
     draining: Retry,
     rng: Rng,
     is_one_run: bool,
@@ -112,7 +112,7 @@ impl<H: Host> Sequence<H> {
                 Next::UnpackOffer(id) => Box::pin(self.unpack(id, true)).await,
                 Next::Change(permit, moves) => Box::pin(self.change(permit, moves)).await,
                 Next::Decline(id) => self.with_mates(id).into_iter().for_each(|id| self[id].decline()),
-                Next::Drain => Box::pin(self.drain_for_maintenance()).await,
+                Next::Drain => Box::pin(self.keep_drained()).await,
                 Next::Undrain => Box::pin(self.undrain()).await,
                 Next::Resume => self.resume_service(),
                 Next::Finish => self.finish(),
@@ -184,6 +184,7 @@ impl<H: Host> Sequence<H> {
             found: self.found(),
             is_over: self.is_over(),
             answer: self.answer(),
+            port_drain: self.members.iter().find_map(|member| member.target.systemd.drain),
             may_drain: self.round_ms >= self.draining.due_ms,
         }
     }

@@ -134,6 +134,7 @@ impl Deployer {
             slot.is_changed |= slot.target != target;
             slot.target = Arc::clone(&target);
             slot.group = group;
+            slot.warnings.clear();
             slot.is_outdated = false;
             if let Some(report) = &mut slot.report {
                 report.fit = Fit::Unknown;

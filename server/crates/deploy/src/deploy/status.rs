@@ -8,10 +8,10 @@ use std::sync::Arc;
 use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::deploy_report::{DeploymentReport, Health, waiting_for};
+use grapevine_control::wire::deploy_report::{DeploymentReport, Health, MAX_DEFINITION_BYTES, waiting_for};
 use grapevine_control::wire::trial::TrialReport;
 use grapevine_control::wire::turn::Need;
-use shared::format::printable;
+use shared::format::{printable, truncated};
 use shared::ids::{FileId, Version};
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use tracing::{info, warn};
@@ -69,9 +69,23 @@ pub(super) struct Slot {
     unhealthy: Option<String>,
     /// The detail of each condition that concerns its files.
     problems: BTreeMap<ConditionCode, String>,
+    pub(super) warnings: BTreeMap<Warning, String>,
+}
+
+/// The subject of a line in the output of `push` and `status`, which changes no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Warning {
+    OldProcess,
+    OpenConnections,
+    DisabledUnit,
 }
 
 impl Slot {
+    fn record(&self, omitted: &[String]) -> Option<DeploymentReport> {
+        let record = self.report.as_ref()?.record(&self.target, self.group, omitted);
+        Some(DeploymentReport { warnings: self.warnings.values().cloned().collect(), ..record })
+    }
+
     pub(super) fn is_serving(&self) -> bool {
         self.report.as_ref().is_some_and(Report::is_serving)
     }
@@ -92,6 +106,7 @@ impl Statuses {
             report: None,
             unhealthy: None,
             problems: BTreeMap::new(),
+            warnings: BTreeMap::new(),
         };
         self.slots.insert(self.next_index, slot);
         self.next_index
@@ -167,6 +182,23 @@ impl Statuses {
         is_new
     }
 
+    /// Returns whether the summary has changed. A warning about a service applies to all its names.
+    pub(super) fn set_warning(&mut self, own: &Target, subject: Warning, text: Option<String>) -> bool {
+        let text = text.map(|text| truncated(&printable(&text), MAX_DEFINITION_BYTES).to_owned());
+        let applies = |it: &Target| it.is_same(own) || (subject != Warning::OldProcess && it.is_declared_with(own));
+
+        let mut has_changed = false;
+        for slot in self.slots.values_mut().filter(|slot| applies(&slot.target)) {
+            has_changed |= slot.warnings.remove(&subject) != text;
+            slot.warnings.extend(text.clone().map(|text| (subject, text)));
+        }
+
+        if has_changed && let Some(text) = text {
+            warn!("[Deploy] {}: {text}", own.name());
+        }
+        has_changed
+    }
+
     /// Returns the deployments whose names no file has.
     pub(super) fn unpublished(&self) -> impl Iterator<Item = usize> {
         self.slots.iter().filter(|(_, slot)| self.unknown.contains(slot.target.name())).map(|(index, _)| *index)
@@ -240,10 +272,7 @@ impl Statuses {
         let unhealthy =
             |slot: &Slot| Some(format!("{} is unhealthy: {}", slot.target.name(), slot.unhealthy.as_ref()?));
         let record = |slots: Vec<&Slot>| {
-            slots
-                .into_iter()
-                .filter_map(|slot| Some(slot.report.as_ref()?.record(&slot.target, slot.group, &self.omitted)))
-                .reduce(DeploymentReport::merge)
+            slots.into_iter().filter_map(|slot| slot.record(&self.omitted)).reduce(DeploymentReport::merge)
         };
         let mut records: Vec<_> = self.by_name().filter_map(record).collect();
         // A server must know the whole service before it answers a claim.

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
-pub use grapevine_control::wire::known::{Lack, Removal, Source};
+pub use grapevine_control::wire::known::{Lack, Removal, Source, UrlOptions};
 use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::systemd::Systemd;
 use serde_json::Value;
 use shared::gossip::runtime::millis;
 use shared::wire::deployment::Attributes;
@@ -43,6 +44,8 @@ pub struct Target {
     pub source: Source,
     /// `None` for a `[[peer.deploy]]` table. Otherwise `health`, `ready`, `drain` and `undrain` are those of the service.
     pub service: Option<Service>,
+    /// The units of its service. The commands that they supply are in the other fields.
+    pub systemd: Systemd,
     pub removal: Option<Removal>,
     /// While this is set, the programs and the attributes are incomplete, and the service waits.
     pub lack: Option<Lack>,
@@ -52,7 +55,7 @@ pub struct Target {
 pub enum HealthCheck {
     Command(Program),
     /// Must respond to a GET request with a 2xx status.
-    Url(String),
+    Url(String, UrlOptions),
 }
 
 /// The settings of a `[[peer.service]]` table that its deployments do not inherit.
@@ -79,6 +82,7 @@ impl From<Deployment> for Target {
             after: Vec::new(),
             source: Source::Local,
             service: None,
+            systemd: Systemd::default(),
             removal: None,
             lack: None,
         }
@@ -156,6 +160,7 @@ impl Target {
             || self.is_twin_of(other)
             || is_equal(&self.deployment.reload, &other.deployment.reload)
             || is_equal(&self.drain, &other.drain)
+            || (can_run && self.systemd.units.iter().any(|unit| other.systemd.units.contains(unit)))
     }
 
     /// Returns the command of a step. A health check may be a URL instead.
@@ -199,7 +204,11 @@ impl Target {
     }
 
     pub(super) fn has_health(&self) -> bool {
-        self.health.is_some() || self.ready.is_some() || self.source == Source::ConfigFrom
+        self.health.is_some() || self.ready.is_some() || self.has_units() || self.source == Source::ConfigFrom
+    }
+
+    pub(super) fn has_units(&self) -> bool {
+        !self.systemd.units.is_empty()
     }
 
     pub(super) fn releases_path(&self) -> PathBuf {
@@ -212,6 +221,8 @@ impl Target {
         let programs = [words(reload.as_ref()), self.health_words()];
         let shared: Vec<_> = self.shared.iter().map(|path| path.as_ref().to_string_lossy()).collect();
         let settings = serde_json::json!([programs, timeout, attributes, shared]);
+        let unit_files: Vec<_> = self.systemd.unit_files.iter().map(|(_, path)| path.to_string_lossy()).collect();
+        let settings = if unit_files.is_empty() { settings } else { serde_json::json!([settings, unit_files]) };
         blake3::hash(settings.to_string().as_bytes()).to_string()
     }
 
@@ -221,10 +232,12 @@ impl Target {
 
     fn health_words(&self) -> Value {
         let of = |step| match self.probe(step) {
-            Some(HealthCheck::Url(url)) => url.as_str().into(),
+            Some(HealthCheck::Url(url, options)) if *options == UrlOptions::default() => url.as_str().into(),
+            Some(HealthCheck::Url(url, options)) => serde_json::json!([url, options]),
             Some(HealthCheck::Command(_)) | None => words(self.program(step)),
         };
-        if self.ready.is_some() { [Step::Health, Step::Ready].map(of).into() } else { of(Step::Health) }
+        let checks = if self.ready.is_some() { [Step::Health, Step::Ready].map(of).into() } else { of(Step::Health) };
+        if self.has_units() { serde_json::json!([checks, self.systemd.units]) } else { checks }
     }
 
     /// Returns the longest time that the commands of one change may take, apart from the soak.
@@ -234,9 +247,9 @@ impl Target {
         }
         let steps = [Step::Check, Step::Drain, Step::Reload, Step::Undrain];
         let commands = steps.into_iter().filter_map(|step| self.program(step)).count() as u64;
+        let checks = u64::from(self.health.is_some() || self.has_units()) + u64::from(self.ready.is_some());
         // The last health check may begin just before the start-up deadline.
-        millis(self.deployment.timeout)
-            .saturating_mul(commands + 2 * self.health.iter().chain(&self.ready).count() as u64)
+        millis(self.deployment.timeout).saturating_mul(commands + 2 * checks)
     }
 }
 

@@ -6,14 +6,28 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
-use reqwest::Client;
+use grapevine_control::wire::known::UrlOptions;
+use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
+use reqwest::{Client, StatusCode};
+
+/// The rest of a longer response is not read.
+const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// Each request has its own connection, because an idle one may lead to a worker of the previous release.
-pub(super) fn client(url: &str) -> Result<Client, String> {
+pub(super) fn client(url: &str, options: &UrlOptions) -> Result<Client, String> {
+    let header = |(name, value): (&String, &String)| {
+        let mut value = HeaderValue::from_str(value).ok()?;
+        value.set_sensitive(true);
+        Some((HeaderName::try_from(name).ok()?, value))
+    };
+    let headers = options.headers.iter().map(header).collect::<Option<_>>().ok_or("a header is invalid")?;
+
     let builder = Client::builder().no_proxy().redirect(Policy::none()).pool_max_idle_per_host(0);
+    let builder = builder.default_headers(headers).tls_danger_accept_invalid_certs(options.skips_verification);
     // Plain HTTP must work on a machine without system CA certificates.
-    let builder = if url.starts_with("https:") { builder } else { builder.tls_certs_only([]) };
+    let builder =
+        if url.starts_with("https:") && !options.skips_verification { builder } else { builder.tls_certs_only([]) };
     builder.build().map_err(|error| format!("failed to create an HTTP client: {}", explain(&error)))
 }
 
@@ -38,19 +52,60 @@ pub(super) async fn run(client: &Client, url: &str, timeout: Duration) -> Result
     let is_local =
         host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|it: IpAddr| it.is_loopback());
 
-    match client.execute(request).await {
-        Ok(response) if response.status().is_success() => Ok(()),
-        Ok(response) => Err(format!("{place} responded with {}", response.status()).into()),
-        Err(error) if error.is_timeout() => Err(format!("{place} did not respond within {timeout:?}").into()),
+    let mut response = match client.execute(request).await {
+        Ok(response) => response,
+        Err(error) if error.is_timeout() => return Err(format!("{place} did not respond within {timeout:?}").into()),
         Err(error) => {
-            let error = error.without_url();
-            let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
-            let kind = cause.and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
-            Err(Failure {
-                message: format!("failed to reach {place}: {}", cause.map(ToString::to_string).unwrap_or_default()),
+            let (cause, kind) = root_cause(error);
+            let remedy = if cause.contains("invalid peer certificate") {
+                "; to accept it, set `verify = false` beside `url`"
+            } else {
+                ""
+            };
+            return Err(Failure {
+                message: format!("failed to reach {place}: {cause}{remedy}"),
                 is_refused: is_local && kind == Some(io::ErrorKind::ConnectionRefused),
-            })
+            });
         }
+    };
+
+    let status = response.status();
+    if !status.is_success() {
+        return Err(format!("{place} responded with {status}{}", remedy(status)).into());
+    }
+
+    // Many servers send the status before they run the code that fails.
+    let has_length = response.content_length().is_some() || response.headers().contains_key("transfer-encoding");
+    let mut read_bytes = 0;
+    while read_bytes < MAX_BODY_BYTES {
+        match response.chunk().await {
+            Ok(Some(chunk)) => read_bytes += chunk.len(),
+            Ok(None) => break,
+            Err(error) if error.is_timeout() => {
+                return Err(format!("{place} did not finish its response within {timeout:?}").into());
+            }
+            // Such a body ends with its connection, which some servers reset, or close without ending TLS.
+            Err(_) if !has_length => break,
+            Err(error) => return Err(format!("the response of {place} broke off: {}", root_cause(error).0).into()),
+        }
+    }
+    Ok(())
+}
+
+fn root_cause(error: reqwest::Error) -> (String, Option<io::ErrorKind>) {
+    let error = error.without_url();
+    let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last().unwrap_or(&error);
+    (cause.to_string(), cause.downcast_ref::<io::Error>().map(io::Error::kind))
+}
+
+fn remedy(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        300..400 => {
+            r#"; use the final URL or, if it forces HTTPS, set `headers = { X-Forwarded-Proto = "https" }` beside `url`"#
+        }
+        400 | 421 => r#"; if it accepts only certain hosts, set `headers = { Host = "NAME" }` beside `url`"#,
+        401 | 403 => "; if it needs credentials or a certain Host, set `headers` beside `url`",
+        _ => "",
     }
 }
 
@@ -73,9 +128,12 @@ mod tests {
             }
         });
         let url = format!("http://user:password@{address}/healthz?token=secret");
-        let client = client(&url).unwrap();
+        let client = client(&url, &UrlOptions::default()).unwrap();
         let check = || run(&client, &url, Duration::from_mins(1));
-        assert_eq!(check().await, Err(format!("http://{address}/healthz responded with 302 Found").into()));
+        assert_eq!(
+            check().await,
+            Err(format!("http://{address}/healthz responded with 302 Found{}", remedy(StatusCode::FOUND)).into())
+        );
         assert_eq!(check().await, Ok(()));
 
         server.join().unwrap();

@@ -13,10 +13,8 @@ use grapevine_control::wire::slot::ServiceReport;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
 use parking_lot::Mutex;
-use shared::format::truncated;
 use shared::rng::Rng;
 use shared::wire::deployment::Release;
-use shared::wire::status::MAX_TEXT_BYTES;
 use tokio::time::{sleep, timeout};
 
 use crate::deploy::error::{DeployError, command_message};
@@ -25,6 +23,9 @@ use crate::deploy::room::Room;
 use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::{Member, Sequence};
 use crate::deploy::shared_paths::relocation::inherit;
+use crate::deploy::status::Warning;
+use crate::deploy::systemd::watch::Watch;
+use crate::deploy::systemd::{self, Supervisor};
 use crate::deploy::target::{HealthCheck, Source, Target};
 use crate::deploy::unpack::{Terms, Unpacked};
 use crate::deploy::{Deployer, Program, seeds, symlinks, url_check};
@@ -38,6 +39,8 @@ struct Worker {
     deployer: Arc<Deployer>,
     index: usize,
     target: Arc<Target>,
+    /// Shared by the whole service.
+    watch: Arc<Watch>,
     health_client: OnceLock<Result<reqwest::Client, String>>,
     ready_client: OnceLock<Result<reqwest::Client, String>>,
     /// Opened on first use, and then kept for its lock.
@@ -55,11 +58,13 @@ pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>,
         }
         return;
     }
+    let watch = Arc::default();
     let member = |(index, target, former): (usize, Arc<Target>, Option<Report>)| {
         let worker = Worker {
             deployer: Arc::clone(&deployer),
             index,
             target: Arc::clone(&target),
+            watch: Arc::clone(&watch),
             health_client: OnceLock::new(),
             ready_client: OnceLock::new(),
             releases: Mutex::default(),
@@ -140,6 +145,62 @@ impl Worker {
         self.deployer.report_problem(self.index, ConditionCode::Linked, linked);
         Ok(())
     }
+
+    /// Lets each running invocation of a unit keep the release that it has started with. If systemd fails, no record changes.
+    async fn note_invocations(&self) {
+        if let Ok(running) = systemd::invocations(&self.target).await {
+            drop(self.on_disk(move |releases, _| releases.note_invocations(running)).await);
+        }
+    }
+
+    async fn run_as_defined(
+        &self,
+        step: Step,
+        release: &Release,
+        cancel: impl Future<Output = ()> + Send,
+    ) -> Result<(), Fault> {
+        let deployment = &self.target.deployment;
+        let fault = |url_check::Failure { message, is_refused }| Fault { is_refused, ..Fault::new(step, &message) };
+        let built_in = if self.target.source == Source::ConfigFrom {
+            let content = self.releases().map_err(|message| fault(message.into()))?.content_path(release);
+            Some(self.deployer.run_built_in(self.index, step, content).err_into().boxed())
+        } else if let Some(HealthCheck::Url(url, options)) = self.target.probe(step) {
+            let client = if step == Step::Ready { &self.ready_client } else { &self.health_client };
+            let client = client
+                .get_or_init(|| url_check::client(url, options))
+                .as_ref()
+                .map_err(|it| fault(it.clone().into()))?;
+            Some(url_check::run(client, url, deployment.timeout).boxed())
+        } else {
+            None
+        };
+        if let Some(built_in) = built_in {
+            return tokio::select! {
+                biased;
+                result = built_in => result.map_err(fault),
+                () = cancel => Err(fault("cancelled".to_owned().into())),
+            };
+        }
+        let Some(Program { path, args }) = self.target.program(step) else { return Ok(()) };
+        let releases = self.releases().map_err(|message| fault(message.into()))?;
+        let details = HookArgs {
+            file: release.file.clone(),
+            version: release.version,
+            name: deployment.name.name.to_string(),
+            path: releases.content_path(release),
+            content: release.content,
+        };
+        let hook = Hook { path: path.clone(), limit: deployment.timeout };
+        let dir = releases.dir(release);
+        hook.run_step(step, &dir, args, &releases.command_marker(), &details, cancel).await.map_err(|failure| {
+            let failure = failure.relative_to(&dir);
+            Fault {
+                headline: failure.headline().to_owned(),
+                message: command_message(step, &failure),
+                ..Fault::default()
+            }
+        })
+    }
 }
 
 impl Host for Worker {
@@ -171,6 +232,7 @@ impl Host for Worker {
     }
 
     fn report_service(&self, report: ServiceReport) {
+        self.watch.follow(&report);
         self.deployer.report_service(self.index, report);
     }
 
@@ -247,7 +309,19 @@ impl Host for Worker {
         repair
     }
 
+    async fn review_processes(&self) {
+        if self.target.deployment.reload.is_some()
+            && let Ok(found) = self.on_disk(|releases, _| Ok(releases.describe_old_process())).await
+        {
+            self.deployer.report_warning(&self.target, Warning::OldProcess, found);
+        }
+    }
+
     async fn perform(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {
+        if matches!(task, Task::Swap(_) | Task::Prune(_)) {
+            self.note_invocations().await;
+        }
+
         match task {
             Task::AwaitOrphan => {
                 orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
@@ -272,49 +346,10 @@ impl Host for Worker {
     }
 
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
-        let deployment = &self.target.deployment;
-        let fault = |url_check::Failure { message, is_refused }| Fault {
-            headline: truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES).to_owned(),
-            message: format!("{}: {message}", step.name()),
-            is_refused,
-        };
-        let built_in = if self.target.source == Source::ConfigFrom {
-            let content = self.releases().map_err(|message| fault(message.into()))?.content_path(release);
-            Some(self.deployer.run_built_in(self.index, step, content).err_into().boxed())
-        } else if let Some(HealthCheck::Url(url)) = self.target.probe(step) {
-            let client = if step == Step::Ready { &self.ready_client } else { &self.health_client };
-            let client =
-                client.get_or_init(|| url_check::client(url)).as_ref().map_err(|it| fault(it.clone().into()))?;
-            Some(url_check::run(client, url, deployment.timeout).boxed())
-        } else {
-            None
-        };
-        if let Some(built_in) = built_in {
-            return tokio::select! {
-                biased;
-                result = built_in => result.map_err(fault),
-                () = cancel => Err(fault("cancelled".to_owned().into())),
-            };
-        }
-        let Some(Program { path, args }) = self.target.program(step) else { return Ok(()) };
-        let releases = self.releases().map_err(|message| fault(message.into()))?;
-        let details = HookArgs {
-            file: release.file.clone(),
-            version: release.version,
-            name: deployment.name.name.to_string(),
-            path: releases.content_path(release),
-            content: release.content,
-        };
-        let hook = Hook { path: path.clone(), limit: deployment.timeout };
-        let dir = releases.dir(release);
-        hook.run_step(step, &dir, args, &releases.command_marker(), &details, cancel).await.map_err(|failure| {
-            let failure = failure.relative_to(&dir);
-            Fault {
-                headline: failure.headline().to_owned(),
-                message: command_message(step, &failure),
-                is_refused: false,
-            }
-        })
+        let dir = || Ok(self.releases()?.dir(release));
+        let warn = |subject, text| self.deployer.report_warning(&self.target, subject, text);
+        let supervisor = Supervisor { target: &self.target, watch: &self.watch, warn: &warn };
+        supervisor.surround(step, dir, self.run_as_defined(step, release, cancel).boxed()).boxed().await
     }
 }
 
@@ -336,7 +371,7 @@ fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> R
         Task::Swap(Some(release)) => {
             // A full disk must not prevent a revert.
             drop(releases.expose(&release));
-            releases.swap(&release)
+            releases.swap_with_new_times(&release)
         }
         Task::Swap(None) => releases.unlink(),
         Task::Prune(prepared) => releases.prune(prepared.as_ref()),

@@ -117,10 +117,21 @@ impl Roster {
 
     /// Describes what the counts of a name's latest delivery hide.
     pub(super) fn notes(&self, latest: &FileRecord) -> Vec<String> {
+        /// A warning with a process ID differs on every machine.
+        const MAX_WARNINGS: usize = 5;
+
+        let mut shown = Vec::new();
         let name = name_key(&latest.owner, &latest.name);
         let mut notes: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let mut note = |text, machine: &Machine| notes.entry(text).or_default().push(machine.name.clone());
         for (machine, record) in self.machines.values().filter_map(|it| Some((it, it.records.get(&name)?))) {
+            for warning in &record.warnings {
+                if shown.len() < MAX_WARNINGS && !shown.contains(&warning) {
+                    shown.push(warning);
+                }
+                let text = if shown.contains(&warning) { warning } else { "further warnings are in the peer's log" };
+                note(text.to_owned(), machine);
+            }
             for omitted in record.memberships.iter().flat_map(|it| &it.omitted) {
                 note(format!("{omitted} is no longer deployed, but its service was not stopped"), machine);
             }

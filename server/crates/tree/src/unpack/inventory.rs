@@ -59,6 +59,13 @@ impl Inventory {
         }
     }
 
+    /// Replaces each stamp that is a key of `stamps`.
+    pub fn restamp(&mut self, stamps: &HashMap<Stamp, Stamp>) {
+        for [_, stamp] in &mut self.0 {
+            *stamp = stamps.get(stamp).copied().unwrap_or(*stamp);
+        }
+    }
+
     /// Compares `tree` with its content, apart from the paths under `ignored`. An entry whose metadata has changed is
     /// read, and recorded again if it is still correct.
     pub fn compare(

@@ -342,7 +342,7 @@ impl<H: Host> Sequence<H> {
         let is_fatal = covered.iter().any(|id| self[*id].state.restarts >= MAX_RESTARTS);
         if is_fatal && covered.iter().any(|id| self[*id].is_on_probation()) {
             let headline = format!("the peer restarted {MAX_RESTARTS} times before it finished");
-            return Err(Fault { message: format!("reload: {headline}"), headline, is_refused: false });
+            return Err(Fault::new(Step::Reload, &headline));
         }
 
         // A command that is given the former path would lead the service back to it.

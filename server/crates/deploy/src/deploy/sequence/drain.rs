@@ -47,6 +47,7 @@ impl<H: Host> Sequence<H> {
         let result = self.run_all(Step::Undrain).await;
         if result.is_ok() {
             self.state.phase = Phase::Undrained;
+            self.draining.problem = None;
         }
         if is_first && self.is_starting {
             self.begin_start();

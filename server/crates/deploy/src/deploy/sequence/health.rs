@@ -12,7 +12,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, Either, OptionFuture, join, select};
+use futures_util::future::{BoxFuture, Either, OptionFuture, select};
 use grapevine_base::timers::scaled;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_state::{Phase, ServiceState};
@@ -32,6 +32,8 @@ const MAX_START_INTERVAL_MS: u64 = 1000;
 const MIN_SOAK_INTERVAL_MS: u64 = 200;
 /// Also applies until a change has reached every online machine.
 const WATCH_INTERVAL_MS: u64 = 2000;
+/// The longest pause for a service with a `unit`, while it has a slot.
+const UNIT_INTERVAL_MS: u64 = 1000;
 const LIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The previous pass stops counting when a check has run for this long, and for twice as long as the previous one.
 const OVERDUE_MS: u64 = 5000;
@@ -278,7 +280,9 @@ impl<H: Host> Sequence<H> {
             || check.down_ms.is_some()
             || self.members.iter().any(is_watched);
         let usual_ms = if target.has_health() { millis(scaled(LIVE_INTERVAL)) } else { u64::MAX };
-        let routine_ms = ended_ms.saturating_add(if is_urgent { usual_ms.min(WATCH_INTERVAL_MS) } else { usual_ms });
+        let urgent_ms =
+            if target.has_units() && self.state.slot.is_some() { UNIT_INTERVAL_MS } else { WATCH_INTERVAL_MS };
+        let routine_ms = ended_ms.saturating_add(if is_urgent { usual_ms.min(urgent_ms) } else { usual_ms });
 
         let soaks = self.members.iter().filter_map(Member::soak_ms).chain([self.state.soak_ms]).filter(|it| *it > 0);
         let in_soak = |soak_ms: u64| {
@@ -316,7 +320,12 @@ impl<H: Host> Sequence<H> {
             self[runner].target.ready.is_some() && (self.state.phase >= Phase::Undrained || !self.is_starting);
         Some(Box::pin(async move {
             let ready = OptionFuture::from(runs_ready.then(|| host.run(Step::Ready, &release, pending())));
-            join(host.run(Step::Health, &release, pending()), ready).await
+            match select(pin!(host.run(Step::Health, &release, pending())), pin!(ready)).await {
+                // `ready` may hang until its timeout, and could not save the release.
+                Either::Left((Err(fault), _)) if fault.has_crashed => (Err(fault), None),
+                Either::Left((health, ready)) => (health, ready.await),
+                Either::Right((ready, health)) => (health.await, ready),
+            }
         }))
     }
 

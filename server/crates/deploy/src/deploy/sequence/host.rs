@@ -16,9 +16,11 @@ use grapevine_control::wire::trial::TrialReport;
 use grapevine_control::wire::turn::{Claim, HoldMark, PolicyRecord};
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
+use shared::format::truncated;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::ContentHash;
 use shared::wire::deployment::Release;
+use shared::wire::status::MAX_TEXT_BYTES;
 use shared::wire::update::FileUpdate;
 
 use crate::hook::Step;
@@ -55,6 +57,8 @@ pub trait Host: Send + Sync + 'static {
     fn is_stale(&self, unpacked: &Self::Unpacked) -> impl Future<Output = bool> + Send;
     /// Compares a release with its content, or without `goal`, with its recorded metadata.
     fn drift(&self, live: &Release, goal: Option<&Goal>) -> impl Future<Output = Result<Option<Drift>, String>> + Send;
+    /// Warns if the service still runs in another release than the linked one, which has passed.
+    fn review_processes(&self) -> impl Future<Output = ()> + Send;
     fn perform(&self, task: Task<Self::Unpacked>) -> impl Future<Output = Result<(), String>> + Send;
     /// Runs a command if the deployment has it, and kills it if `cancel` completes or the future is dropped.
     fn run(
@@ -196,13 +200,26 @@ pub enum Task<U> {
 }
 
 /// The failure of a command.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Fault {
     /// The line of output that is most likely to explain it.
     pub headline: String,
     pub message: String,
     /// Whether the check is a local URL that refuses connections.
     pub is_refused: bool,
+    /// Whether the process that the reload has started is gone, so that waiting for it is of no use.
+    pub has_crashed: bool,
+}
+
+impl Fault {
+    /// The first line of `message` is the headline.
+    pub(crate) fn new(step: Step, message: &str) -> Self {
+        Self {
+            headline: truncated(message.lines().next().unwrap_or_default(), MAX_TEXT_BYTES).to_owned(),
+            message: format!("{}: {message}", step.name()),
+            ..Self::default()
+        }
+    }
 }
 
 /// The state of one deployment.

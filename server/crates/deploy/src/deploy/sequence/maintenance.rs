@@ -85,7 +85,7 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Runs again whenever the peer starts, because a reboot may have undone it.
-    pub(super) async fn drain_for_maintenance(&mut self) {
+    pub(super) async fn keep_drained(&mut self) {
         let mut result = self.save().await;
         self.publish();
         if result.is_ok() {
@@ -96,11 +96,14 @@ impl<H: Host> Sequence<H> {
         if let Err(message) = result {
             warn!("[Deploy] failed to drain {name}: {message}");
             self.draining = self.draining.next(message, &OUTAGE_BACKOFF, self.now_ms(), &mut self.rng);
-        } else {
+            return;
+        }
+
+        if self.state.maintenance.is_active() {
             info!("[Deploy] {name} is drained until an operator undrains the machine");
-            self.draining = Retry::default();
-            self.state.phase = Phase::Drained;
             self.state.maintenance = Maintenance::Drained;
         }
+        self.draining = Retry::default();
+        self.state.phase = Phase::Drained;
     }
 }

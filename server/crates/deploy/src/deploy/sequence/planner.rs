@@ -2,6 +2,7 @@
 
 use grapevine_control::wire::deploy_state::{Phase, ServiceState};
 use grapevine_control::wire::slot::Maintenance;
+use grapevine_control::wire::systemd::PortDrain;
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,8 @@ pub(super) struct Situation {
     /// Whether the service is back, and every soak has ended.
     pub(super) is_over: bool,
     pub(super) answer: Answer,
-    /// Whether the pause after a failure of an operator's drain is over.
+    pub(super) port_drain: Option<PortDrain>,
+    /// Whether the pause after a failure of [`Next::Drain`] is over.
     pub(super) may_drain: bool,
 }
 
@@ -181,7 +183,7 @@ pub(super) enum Next {
     Change(Permit, Vec<Move>),
     /// Refuse a trial without a slot, because the service is in use again.
     Decline(Id),
-    /// Run `drain` for an operator.
+    /// Run `drain` outside a change: for an operator, or again after a reboot.
     Drain,
     Undrain,
     /// The service is back.
@@ -439,10 +441,17 @@ impl Situation {
     }
 
     fn come_back(&self) -> Option<Next> {
+        let delays = self.port_drain.map(|drain| drain.delays);
         match (self.state.phase, self.found) {
             (Phase::Serving, _) => (self.is_over && self.state != ServiceState::default()).then_some(Next::Finish),
             (Phase::Undrained, Found::Ready) => Some(Next::Resume),
             (_, Found::Healthy | Found::Ready) => Some(Next::Undrain),
+            // No other machine takes the delayed requests, and a service that fails its check may still answer some.
+            (Phase::Draining | Phase::Drained, Found::Failure) if delays == Some(true) => {
+                (!self.is_starting).then_some(Next::Undrain)
+            }
+            // A reboot deletes the rule. A service that is healthy afterwards does not need it back.
+            (Phase::Draining, Found::Failure) if delays == Some(false) => self.may_drain.then_some(Next::Drain),
             (_, Found::Failure | Found::Nothing) => None,
         }
     }

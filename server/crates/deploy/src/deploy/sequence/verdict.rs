@@ -63,6 +63,9 @@ impl<H: Host> Sequence<H> {
         // Nor does any check while a version awaits its reload, as after a crash in a slot that has since been revoked.
         let is_unread = self.members.iter().any(|it| it.is_on_probation() && it.state.must_reload);
         let counts = decides && !self.is_held() && (self.is_starting || !(is_unread || self.is_unproven(check)));
+        if fault.has_crashed {
+            self[check].patience_ms = 0;
+        }
         if self.now_ms() < self[check].patience_ms || (counts && self.blame(check, &fault.message)) {
             return self[check].doubt();
         }
@@ -251,6 +254,7 @@ impl<H: Host> Sequence<H> {
             member.state.made = None;
         }
         member.attempt(Task::KeepSeeds).await;
+        member.host.review_processes().await;
         member.log_live(&release);
         // A candidate that has failed here may yet be promoted.
         let failed_trial = member.state.failed_trial.take().filter(|it| it.rejection.version > release.version);

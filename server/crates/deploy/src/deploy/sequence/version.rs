@@ -125,6 +125,7 @@ impl<H: Host> Member<H> {
         self.repair(Sharer::Failed).await;
         let Some((live, goal)) = self.state.releases.live.clone().zip(self.seen.version.clone()) else { return Ok(()) };
         refuse_downgrade(&live, &goal, &self.seen)?;
+        self.host.review_processes().await;
         self.host.perform(Task::Secure(live.clone())).await?;
         if !self.has_content(&live, &goal) {
             if self.rejection(&goal).is_some() || self.pursuit.retry.problem.is_some() {

@@ -188,6 +188,8 @@ impl Host for Handle {
         Ok(None)
     }
 
+    async fn review_processes(&self) {}
+
     async fn perform(&self, task: Task<String>) -> Result<(), String> {
         self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
         self.0.lock().perform(&self.1, task);
@@ -216,7 +218,12 @@ impl Host for Handle {
             ready @ Poll::Ready(_) => ready,
         };
         let is_refused = self.0.lock().old_rule == Some(OldRule::FailedCheckNeedsNoSlot);
-        let fault = || Fault { headline: "failed".to_owned(), message: format!("{step:?} failed"), is_refused };
+        let fault = || Fault {
+            headline: "failed".to_owned(),
+            message: format!("{step:?} failed"),
+            is_refused,
+            has_crashed: false,
+        };
         let has_passed = poll_fn(poll).await;
         self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
         self.0.lock().account.has_failed |= !has_passed;

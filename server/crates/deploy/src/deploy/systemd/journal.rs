@@ -1,0 +1,112 @@
+//! Finds the cause of a unit's failure in its journal.
+
+use std::time::Duration;
+
+use anstream::adapter::strip_str;
+use grapevine_base::secret::redact;
+use grapevine_control::wire::systemd::Unit;
+use shared::format::{printable, truncated};
+use tokio::time::sleep;
+use tracing::warn;
+
+use crate::deploy::systemd::systemctl::output;
+use crate::deploy::target::{HealthCheck, Target};
+
+const TAIL_BYTES: usize = 4096;
+/// These two leave room for the rest of a status message.
+const MAX_HEADLINE_BYTES: usize = 300;
+const EXCERPT_BYTES: usize = 1300;
+/// A stack trace may come before the error or after it.
+const LINES_AFTER_ERROR: usize = 3;
+/// A shorter header value, such as `https`, would match unrelated text.
+const MIN_SECRET_BYTES: usize = 6;
+/// Time for the journal to store the last output.
+const LAG: Duration = Duration::from_millis(150);
+
+/// Logs the end of the output of `invocation`, or if that is empty, of the unit since a Unix time. Returns the line that is
+/// most likely to explain the failure, followed by its context.
+pub(super) async fn cause(target: &Target, unit: &Unit, invocation: &str, since_ms: u64) -> Option<String> {
+    let mut args = ["--no-pager", "--quiet", "--output=cat", "--lines=200"].map(str::to_owned).to_vec();
+    if invocation.is_empty() {
+        args.extend([format!("--unit={unit}"), format!("--since=@{}.{:03}", since_ms / 1000, since_ms % 1000)]);
+    } else {
+        // The second field selects systemd's own messages, which have the exit status.
+        args.extend([
+            format!("_SYSTEMD_INVOCATION_ID={invocation}"),
+            "+".to_owned(),
+            format!("INVOCATION_ID={invocation}"),
+        ]);
+    }
+
+    sleep(LAG).await;
+    let mut text = redact(&strip_str(&output("journalctl", &args).await.ok()?).to_string());
+    // The application may have logged a check's request.
+    for check in target.health.iter().chain(&target.ready) {
+        let HealthCheck::Url(_, options) = check else { continue };
+        for value in options.headers.values().filter(|value| value.len() >= MIN_SECRET_BYTES) {
+            text = text.replace(value, "…");
+        }
+    }
+
+    let text = tail(&text, TAIL_BYTES);
+    for line in text.lines() {
+        warn!("[Deploy] {unit}: {}", printable(line));
+    }
+    summarise(text)
+}
+
+fn summarise(text: &str) -> Option<String> {
+    let lines: Vec<_> = text.lines().filter(|line| !line.trim().is_empty()).collect();
+    let mentions = |text: &str, words: &[&str]| words.iter().any(|word| text.to_lowercase().contains(word));
+    let is_exception = |line: &&str| {
+        let kind = line.split_once(": ").and_then(|(kind, _)| kind.split(" [").next()).unwrap_or_default();
+        !kind.contains([' ', '"']) && mentions(kind, &["error", "exception", "panic"])
+    };
+    let last_with = |words| lines.iter().rposition(|line| !line.starts_with(' ') && mentions(line, words));
+
+    // Later exceptions are usually consequences, such as gunicorn's "Worker failed to boot".
+    let index = lines.iter().position(is_exception).or_else(|| last_with(&["error", "fatal", "panic", "emerg"]));
+    let index = index.or_else(|| last_with(&["process exited"])).or(lines.len().checked_sub(1))?;
+
+    let context = lines.get(..=index + LINES_AFTER_ERROR).unwrap_or(&lines).join("\n");
+    Some(format!("{}\n{}", truncated(lines.get(index)?, MAX_HEADLINE_BYTES), tail(&context, EXCERPT_BYTES)))
+}
+
+/// Begins with a whole line, if one fits.
+fn tail(text: &str, max_bytes: usize) -> &str {
+    let (cut, rest) = text.split_at(text.ceil_char_boundary(text.len().saturating_sub(max_bytes)));
+    if cut.is_empty() { rest } else { rest.trim_end().split_once('\n').map_or(rest, |(_, lines)| lines) }
+}
+
+#[cfg(test)]
+mod tests {
+    use shared::wire::status::MAX_TEXT_BYTES;
+
+    use super::*;
+
+    #[test]
+    fn headline_is_the_applications_own_error() {
+        let exit = "a.service: Main process exited, code=killed, status=9/KILL";
+        for (before, expected, after) in [
+            (
+                "[7] [ERROR] Exception in worker process\n    import b",
+                "ModuleNotFoundError: No module named 'b'",
+                "gunicorn.errors.HaltServer: <HaltServer 'Worker failed to boot.' 3>",
+            ),
+            ("throw new Error('a: b')\n^", "Error [ERR_X]: bad", "    at x\nNode.js v22"),
+            ("starting", "nginx: [emerg] unknown directive", exit),
+            ("starting", exit, "a.service: Failed with result 'signal'."),
+        ] {
+            let summary = summarise(&[before, expected, after].join("\n")).unwrap();
+            assert_eq!(summary.lines().next(), Some(expected));
+        }
+        assert_eq!(summarise(" \n"), None);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn summary_of_any_output_fits_in_a_status_message(text in "(\\PC{0,700}(\n|Error: )){0,5}") {
+            assert!(summarise(&text).unwrap_or_default().len() < MAX_TEXT_BYTES);
+        }
+    }
+}

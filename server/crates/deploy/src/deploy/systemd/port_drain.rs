@@ -1,0 +1,133 @@
+//! Checks that a port can be closed, and waits for its open connections. A packaged unit holds the rule itself.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::slice;
+use std::time::Duration;
+
+use grapevine_base::blocking::spawn_blocking;
+use grapevine_control::wire::systemd::{PortDrain, Unit};
+use shared::format::counted;
+use tokio::time::{Instant, sleep};
+
+use crate::deploy::systemd::systemctl;
+use crate::hook::executable::locate;
+
+const MAX_WAIT: Duration = Duration::from_secs(30);
+/// All new clients wait for as long, and repeat their SYN ever more rarely.
+const MAX_DELAYING_WAIT: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The kernel's numbers for ESTABLISHED and SYN-RECV.
+const OPEN_STATES: [&str; 2] = ["01", "03"];
+
+pub(super) async fn check(drain: PortDrain) -> Result<(), String> {
+    let unit = drain.unit();
+    let status = systemctl::show(&unit).await?;
+    if status.load != "loaded" {
+        return Err(format!("{unit} is missing or masked; install Grapevine with install.sh or its package"));
+    }
+    if ["nft", "/usr/sbin/nft", "/sbin/nft"].iter().all(|name| locate(Path::new(name)).is_none()) {
+        return Err("a port drain needs nft; install the package nftables".to_owned());
+    }
+    systemctl::check_permission(&unit, &status, &format!("--allow-port {}", drain.port)).await
+}
+
+pub(super) async fn open(unit: Unit) -> Result<(), String> {
+    // A drain that has failed for lack of the unit or of permission needs neither to be undone.
+    if systemctl::show(&unit).await?.has_ended() {
+        return Ok(());
+    }
+
+    // A stop succeeds even if its command fails. Only an active unit runs that again.
+    systemctl::run("stop", slice::from_ref(&unit)).await?;
+    if systemctl::show(&unit).await?.has_crashed() {
+        systemctl::run("restart", slice::from_ref(&unit)).await?;
+        return Err(format!("{unit} failed to delete its rule; see `journalctl -u {unit}`"));
+    }
+    Ok(())
+}
+
+/// Returns a warning if connections remain. The change proceeds nevertheless, because they may never end.
+pub(super) async fn wait(drain: PortDrain, timeout: Duration) -> Result<(), String> {
+    let limit = timeout.min(if drain.delays { MAX_DELAYING_WAIT } else { MAX_WAIT });
+    let deadline = Instant::now() + limit;
+    let port = drain.port;
+    // The kernel's list can skip an entry while others are being deleted, so one empty reading proves nothing.
+    let mut was_empty = false;
+    loop {
+        sleep(INTERVAL).await;
+        let open = spawn_blocking(move || count(drain)).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let open = open.map_err(|error| format!("failed to list the connections to port {port}: {error}"))?;
+        if open == 0 && was_empty {
+            return Ok(());
+        }
+        was_empty = open == 0;
+
+        if open > 0 && Instant::now() >= deadline {
+            return Err(format!(
+                "port {port} still had {} after a drain of {limit:?}; the likely cause is keep-alive, so turn that off \
+                 in the service or its load balancer",
+                counted(open, "open connection")
+            ));
+        }
+    }
+}
+
+fn count(drain: PortDrain) -> io::Result<u64> {
+    let mut open = 0;
+    // IPv6 may be disabled.
+    for table in [File::open("/proc/self/net/tcp")?].into_iter().chain(File::open("/proc/self/net/tcp6")) {
+        for line in BufReader::new(table).lines() {
+            open += u64::from(is_awaited(drain, &line?) == Some(true));
+        }
+    }
+    Ok(open)
+}
+
+/// The rule does not stop the other connections, so waiting for those might never end.
+fn is_awaited(drain: PortDrain, line: &str) -> Option<bool> {
+    let mut fields = line.split_whitespace().skip(1);
+    let local = address(fields.next()?).filter(|local| local.port() == drain.port.get())?;
+    let client = address(fields.next()?)?;
+    Some(OPEN_STATES.contains(&fields.next()?) && !drain.admits(client.ip(), local.ip()))
+}
+
+/// The kernel prints each 32 bits of an address as a number in the machine's byte order.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
+    let word = |at: usize| u32::from_str_radix(ip.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
+    let ip = if ip.len() == 8 {
+        IpAddr::from(word(0)?)
+    } else {
+        IpAddr::from(<[u8; 16]>::try_from([word(0)?, word(8)?, word(16)?, word(24)?].as_flattened()).ok()?)
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[cfg(target_endian = "little")]
+    fn drain_awaits_the_connections_that_its_rule_stops() {
+        let port = 8080.try_into().unwrap();
+        for (line, expected) in [
+            ("0B00000A:1F90 0100000A:C000 01", [true, true]),
+            ("0B00000A:1F90 0100000A:C000 06", [false, false]),
+            ("0B00000A:C000 0100000A:1F90 01", [false, false]),
+            ("0B00000A:1F90 0B00000A:C000 01", [false, true]),
+            ("0200007F:1F90 0100007F:C000 03", [false, true]),
+            ("0100007F:1F90 0100007F:C000 01", [false, false]),
+            ("0000000000000000FFFF00000100007F:1F90 0000000000000000FFFF00000100007F:C000 01", [false, false]),
+            ("00000000000000000000000001000000:1F90 00000000000000000000000001000000:C000 01", [false, false]),
+            ("000000FD000000000000000001000000:1F90 000000FD000000000000000002000000:C000 01", [true, true]),
+            ("local_address rem_address st", [false, false]),
+        ] {
+            let awaits = |delays| is_awaited(PortDrain { port, delays }, &format!(" 0: {line}")) == Some(true);
+            assert_eq!([false, true].map(awaits), expected, "{line}");
+        }
+    }
+}
