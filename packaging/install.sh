@@ -13,10 +13,13 @@ CONFIG=/etc/grapevine/grapevine.toml
 # A copy of the HTTPS CA's certificate, because only the service can enter the data directory.
 CA_FILE=/etc/grapevine/https-ca.crt
 DATA=/var/lib/grapevine
+# The data directory of a peer on the server's machine.
+SECOND_DATA=/var/lib/grapevine-peer
 DOWNLOADS=/var/lib/grapevine-downloads
 # Exists from the first change until the services have restarted, so that the next run completes an interrupted one.
 UNFINISHED=/var/lib/grapevine-install.unfinished
-DROP_IN=/etc/systemd/system/grapevine-peer.service.d/unconfined.conf
+DROP_INS=/etc/systemd/system/grapevine-peer.service.d
+POLKIT_RULE=/etc/polkit-1/rules.d/50-grapevine-allowed.rules
 OPENRC_SETTINGS=/etc/conf.d/grapevine-peer
 ROLES='server peer bridge'
 # How long to wait for another dpkg, and for the server to list the machine.
@@ -34,11 +37,15 @@ Usage: sh install.sh [OPTION]...
   --invitation-file FILE  join with the invitation in FILE, or - for standard input (default: \$GRAPEVINE_INVITATION)
   --server                create a cluster and an admin token, and offer the release files to new machines
   --https                 with --server: serve the API over HTTPS, and print the variables that a client needs
+  --with-peer             with --server: also run a peer on this machine, by default named HOSTNAME-peer
+  --label KEY=VALUE       with --with-peer: give that peer a label (repeatable)
   --zone NAME             data centre or availability zone
   --machine-name NAME     name in the cluster (default: the host name)
   --export                export every file to /srv/grapevine
   --config-from OWNER/NAME
                           take deployments from this published directory; its publisher can run commands as the peer
+  --allow-unit NAME       let the sandboxed peer restart and stop this systemd unit, and read the journal (repeatable)
+  --allow-port N          let the sandboxed peer drain this TCP port (repeatable)
   --unconfined            run the peer and its commands as root, without the sandbox
   --confined              undo --unconfined
   --uninstall             remove the program, and keep the configuration and the data
@@ -62,6 +69,36 @@ attempt() {
         sed "s/^grapevine: error: //; s|$WORK/config|${CONFIG##*/}|; s/ (from GRAPEVINE_CLUSTER_INVITATION)//")"
 }
 
+# The next three functions leave an error in INVALID, so that a later --help still works.
+# What they accept is safe in a polkit rule, in a TOML string and as an unquoted word.
+add_unit() {
+    case $1 in
+        *.service | *.socket | *.timer | *.path | *.target | *.mount | *.automount | *.swap | *.slice) unit=$1 ;;
+        *) unit=$1.service ;;
+    esac
+    case ${unit%.*} in
+        '' | [-.@]* | *@ | *[!A-Za-z0-9:_.@-]*) INVALID="--allow-unit needs the name of one unit, such as shop or worker@1.service" ;;
+        grapevine-server | grapevine-peer | grapevine-bridge | grapevine-drain@* | grapevine-delay@*)
+            INVALID="--allow-unit does not take Grapevine's own units; for a drain, use --allow-port"
+            ;;
+    esac
+    [ ${#unit} -le 255 ] || INVALID="--allow-unit needs a name of at most 255 characters"
+    UNITS="$UNITS $unit"
+}
+
+add_port() {
+    case $1 in
+        0* | *[!0-9]* | ??????*) false ;;
+        *) [ "$1" -le 65535 ] ;;
+    esac || INVALID="--allow-port needs one port from 1 to 65535"
+    DRAIN_UNITS="$DRAIN_UNITS grapevine-drain@$1.service grapevine-delay@$1.service"
+}
+
+add_label() {
+    case $1 in *[!A-Za-z0-9=,_.-]*) INVALID="--label needs KEY=VALUE, such as role=web" ;; esac
+    LABELS=${LABELS:+$LABELS,}$1
+}
+
 parse_arguments() {
     FROM=$(dirname "$0")
     INVITATION=${GRAPEVINE_INVITATION:-}
@@ -74,18 +111,23 @@ parse_arguments() {
     ACTION=install
     EXPORTS=false
     HTTPS=false
+    WITH_PEER=false
+    LABELS=
+    UNITS=
+    DRAIN_UNITS=
+    INVALID=
     case $* in
         *gv1.*) fail "pass the invitation on standard input, in a file or in GRAPEVINE_INVITATION, because sudo logs arguments" 2 ;;
     esac
     while [ $# -gt 0 ]; do
         case $1 in
-            --from=* | --invitation-file=* | --zone=* | --machine-name=* | --config-from=*)
+            --from=* | --invitation-file=* | --zone=* | --machine-name=* | --config-from=* | --label=* | --allow-unit=* | --allow-port=*)
                 joined=$1
                 shift
                 set -- "${joined%%=*}" "${joined#*=}" "$@"
                 continue
                 ;;
-            --from | --invitation-file | --zone | --machine-name | --config-from)
+            --from | --invitation-file | --zone | --machine-name | --config-from | --label | --allow-unit | --allow-port)
                 case ${2:-} in '' | --*) fail "$1 needs a value" 2 ;; esac
                 case $1 in
                     --from) FROM=${2%/} ;;
@@ -93,21 +135,30 @@ parse_arguments() {
                     --zone) ZONE=$2 ;;
                     --machine-name) MACHINE_NAME=$2 ;;
                     --config-from) CONFIG_FROM=$2 ;;
+                    --label) add_label "$2" ;;
+                    --allow-unit) add_unit "$2" ;;
+                    --allow-port) add_port "$2" ;;
                 esac
                 shift
                 ;;
             --server) ACTION=server ;;
+            --with-peer) WITH_PEER=true ;;
             --https) HTTPS=true ;;
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
             --unconfined) UNCONFINED=true CONFINED=false ;;
             --confined) CONFINED=true UNCONFINED=false ;;
             -h | --help) usage && exit ;;
-            --label | --label=*) fail "labels come from the invitation; pass --label to 'grapevine cluster invite'" 2 ;;
             *) fail "unknown argument $1; see --help" 2 ;;
         esac
         shift
     done
+    [ -z "$INVALID" ] || fail "$INVALID" 2
+    if $WITH_PEER; then
+        [ $ACTION = server ] || fail "--with-peer needs --server" 2
+    elif [ -n "$LABELS" ]; then
+        fail "without --with-peer, labels come from the invitation; pass --label to 'grapevine cluster invite'" 2
+    fi
     case $ZONE$MACHINE_NAME$CONFIG_FROM in
         *[\"\\[:cntrl:]]*) fail "a zone or name cannot contain quotes, backslashes or control characters" 2 ;;
     esac
@@ -162,6 +213,16 @@ inspect_machine() {
         PREFIX=/usr
     fi
     INSTALLED=$PREFIX/bin/grapevine
+}
+
+refuse_missing_programs() {
+    [ -n "$UNITS$DRAIN_UNITS" ] || return 0
+    [ $INIT = systemd ] || fail "--allow-unit and --allow-port need systemd; under OpenRC, use --unconfined with commands for reload and drain" 2
+    [ -z "$DRAIN_UNITS" ] || have nft || fail "--allow-port needs the program nft; install the package nftables, and repeat this command" 2
+    case $(pkaction --version 2>/dev/null) in
+        '') fail "--allow-unit and --allow-port need polkit; install the package polkitd or polkit, or use --unconfined in their place" 2 ;;
+        *' 0.10'[0-5]) fail "polkit before 0.106 ignores the rule of --allow-unit and --allow-port; upgrade it, or use --unconfined in their place" 2 ;;
+    esac
 }
 
 use_tarball() {
@@ -275,6 +336,20 @@ administer() { "$NEW" "$@" --config "$WORK/config"; }
 
 member_role() { administer cluster status --json 2>/dev/null | sed -n 's/.*"role":"\([a-z]*\)".*/\1/p' | sed 's/^api$/server/'; }
 
+# Sets PEER_DATA.
+locate_peer() { if [ "$(setting peer data-dir)" = $SECOND_DATA ]; then PEER_DATA=$SECOND_DATA; else PEER_DATA=$DATA; fi; }
+
+has_second_role() { [ "$table" = serve ] && [ $PEER_DATA = $SECOND_DATA ]; }
+
+# membership ROLE: prints the cluster's status as JSON.
+membership() {
+    if [ "$1" = peer ] && has_second_role; then set -- --data-dir $SECOND_DATA; else set --; fi
+    administer cluster status --json "$@" 2>/dev/null
+}
+
+# Prints nothing before the peer has joined.
+peer_id() { membership peer | sed -n 's/.*"machine":"\([0-9a-f]*\)".*/\1/p'; }
+
 has_own_certificate() {
     [ -n "$(setting serve tls-cert)" ] || grep -qs '^[[:space:]]*GRAPEVINE_TLS_CERT=.' "${CONFIG%/*}/grapevine.env"
 }
@@ -291,13 +366,13 @@ refuse_https() {
 
 refuse_conflicts() {
     if $HTTPS; then refuse_https; fi
-    if [ $table = serve ] && { [ -n "$CONFIG_FROM" ] || $UNCONFINED; }; then
-        fail "--config-from and --unconfined are for peers, and this machine is a server" 2
+    if [ $table = serve ] && ! $WITH_PEER && ! has_second_role && { [ -n "$CONFIG_FROM$UNITS$DRAIN_UNITS" ] || $UNCONFINED; }; then
+        fail "--config-from, --unconfined and --allow-* are for peers, and this machine is a server; add a peer with --server --with-peer" 2
     fi
     case $ACTION-$WAS_ROLE-${INVITATION:+invited} in
         server-peer-* | server-bridge-*) fail "this machine is already a $WAS_ROLE in a cluster" 2 ;;
         install-server-invited)
-            fail "this machine is a server, with its keys and files in $DATA; run the line elsewhere, or add a peer as in SERVICE.md" 2
+            fail "this machine is a server, with its keys and files in $DATA; run the line elsewhere, or add a peer with --server --with-peer" 2
             ;;
         install--)
             [ -n "$RUNNING" ] || fail "pass --invitation-file to join a cluster (sudo drops GRAPEVINE_INVITATION), or --server to create one" 2
@@ -312,17 +387,47 @@ refuse_conflicts() {
     esac
 }
 
-# Joining would use up the invitation for a service that cannot start.
+# refuse_busy_ports TABLE: joining would use up the invitation for a service that cannot start.
 refuse_busy_ports() {
-    [ -z "$WAS_ROLE$RUNNING" ] || return 0
     for key in port peer-port ops-listen; do
-        port=$(setting $table $key | sed 's/.*://')
+        port=$(setting "$1" $key | sed 's/.*://')
         case $port in '' | *[!0-9]*) continue ;; esac
         # The columns are the local address and port, the remote ones, and the state, which is 0A for a listener.
         if grep -qsE "^ *[0-9]+: [0-9A-F]+:$(printf %04X "$port") [0-9A-F:]+ 0A " /proc/net/tcp /proc/net/tcp6; then
-            fail "port $port is in use; stop the program that listens there, or change $key under [$table] in $CONFIG" 2
+            fail "port $port is in use; stop the program that listens there, or change $key under [$1] in $CONFIG" 2
         fi
     done
+}
+
+# Gives the peer a data directory, a port and a name that differ from the server's.
+configure_second_role() {
+    if has_second_role; then return; fi
+    [ -z "$(setting peer data-dir)" ] || fail "--with-peer uses $SECOND_DATA, but $CONFIG has another data-dir under [peer]; leave out one of them" 2
+    configure peer data-dir $SECOND_DATA
+    locate_peer
+    first=$(setting serve peer-port)
+    local_peers=$(setting serve peers)
+    case $(setting peer port) in
+        '' | "${first:-9001}") configure peer port $((${first:-9001} + ${local_peers:-5} + 1)) bare ;;
+    esac
+    [ -n "$(setting peer machine-name)" ] || configure peer machine-name "$(uname -n)-peer"
+}
+
+name_machine() {
+    if has_second_role; then
+        # The server is a member under its host name, and `cluster label` refuses a name that two members have.
+        case $MACHINE_NAME in
+            "$(uname -n)" | "$(setting serve machine-name)") fail "$MACHINE_NAME is the server's name; give its peer another --machine-name" 2 ;;
+        esac
+        configure peer machine-name "$MACHINE_NAME"
+    else
+        configure $table machine-name "$MACHINE_NAME"
+    fi
+}
+
+check_labels() {
+    printf '[cluster.invite]\nlabel = ["%s"]\n' "$LABELS" >"$WORK/labels"
+    "$NEW" config check "$WORK/labels" >"$WORK/log" 2>&1 || fail "$(sed -n 's/.*\[cluster.invite\]: //p' "$WORK/log")" 2
 }
 
 # Writes $WORK/config. An existing configuration changes only as the options ask.
@@ -336,7 +441,10 @@ prepare_configuration() {
     WAS_ROLE=$(member_role)
     table=peer
     if [ "$ACTION" = server ] || [ "$WAS_ROLE" = server ]; then table=serve; fi
+    locate_peer
     refuse_conflicts
+    if $WITH_PEER; then configure_second_role; fi
+    [ -z "$LABELS" ] || check_labels
     OPENS_API=false
     if [ "$ACTION" = server ] && { [ -z "$WAS_ROLE" ] || [ ! -e $CONFIG ]; }; then
         OPENS_API=true
@@ -345,11 +453,14 @@ prepare_configuration() {
     fi
     if $HTTPS && ! uses_https; then configure serve tls-self-signed true bare; fi
     [ -z "$ZONE" ] || configure $table zone "$ZONE"
-    [ -z "$MACHINE_NAME" ] || configure $table machine-name "$MACHINE_NAME"
+    zone=$(setting serve zone)
+    if has_second_role && { [ -n "$ZONE" ] || { $WITH_PEER && [ -z "$(setting peer zone)" ]; }; }; then configure peer zone "$zone"; fi
+    [ -z "$MACHINE_NAME" ] || name_machine
     [ -z "$CONFIG_FROM" ] || configure peer config-from "$CONFIG_FROM"
     if $EXPORTS && [ -z "$(setting peer export)" ]; then configure peer export /srv/grapevine; fi
     attempt "check the configuration" administer config check
-    refuse_busy_ports
+    [ -n "$WAS_ROLE$RUNNING" ] || refuse_busy_ports $table
+    if $WITH_PEER && [ -z "$(peer_id)" ]; then refuse_busy_ports peer; fi
     if $CONFINED && is_unconfined; then refuse_privileged_deployments; fi
 }
 
@@ -372,20 +483,19 @@ collect_downloads() {
     chmod 644 "$WORK/downloads"/*
 }
 
-join_with_invitation() {
-    GRAPEVINE_CLUSTER_INVITATION=$INVITATION "$NEW" cluster join --config "$WORK/config" ${MACHINE_NAME:+"--machine-name=$MACHINE_NAME"}
-}
+join_with_invitation() { GRAPEVINE_CLUSTER_INVITATION=$INVITATION "$NEW" cluster join --config "$WORK/config" "$@"; }
 
 # Joins before anything is installed, so that a refused invitation leaves nothing behind.
 join() {
     [ -e $DATA ] || DISCARD=$DATA
-    [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation
+    [ -z "$INVITATION" ] || attempt "join the cluster" join_with_invitation ${MACHINE_NAME:+"--machine-name=$MACHINE_NAME"}
     DISCARD=
     if [ -n "$INVITATION" ] && [ -n "$WAS_ROLE" ]; then
         say "This machine is already a member, and keeps its labels. To add one, run 'sudo grapevine cluster label' on the server."
     fi
     [ ! -e $DATA ] || [ -n "$WAS_ROLE" ] || [ -n "$RUNNING" ] || say chown >>$UNFINISHED
-    # The peer would refuse to start.
+    # A new cluster requires signatures, without which the peer would refuse to start.
+    [ "$ACTION-$WAS_ROLE" != server- ] || return 0
     if [ -n "$CONFIG_FROM" ] && ! administer cluster status --json 2>/dev/null | grep -q '"signatures_required":true'; then
         fail "--config-from needs a cluster that requires signatures; SECURITY.md explains how to require them" 2
     fi
@@ -474,29 +584,67 @@ install_program() {
     say "Installed Grapevine $VERSION in $PREFIX."
 }
 
+# install_drop_in FILE: adds it to the peer's unit.
+install_drop_in() {
+    if cmp -s "$1" "$DROP_INS/${1##*/}"; then return; fi
+    touch $UNFINISHED
+    mkdir -p $DROP_INS
+    cp "$1" $DROP_INS
+    systemctl daemon-reload
+}
+
+separate_peer() {
+    if is_unconfined; then owner=root; else owner=grapevine; fi
+    [ -e $SECOND_DATA ] || install -d -o $owner -g $owner -m 700 $SECOND_DATA
+    [ $INIT != systemd ] || install_drop_in "$UNPACKED/share/grapevine/beside-server.conf"
+}
+
+# Adds to the units that earlier runs have allowed.
+allow_units() {
+    earlier=$(sed -n 's/^ *"\([A-Za-z0-9:_.@-]*\)",$/\1/p' $POLKIT_RULE 2>/dev/null) || true
+    mkdir -p "${POLKIT_RULE%/*}"
+    cat >$POLKIT_RULE.new <<END
+// Written by Grapevine's install.sh for --allow-unit and --allow-port. To withdraw a permission, delete the unit's line.
+polkit.addRule(function (action, subject) {
+    var units = [
+$(for unit in $earlier $UNITS $DRAIN_UNITS; do printf '        "%s",\n' "$unit"; done | sort -u)
+    ];
+    var verbs = ["start", "stop", "restart", "try-restart", "reload", "reload-or-restart", "reset-failed"];
+    if (subject.user == "grapevine" && action.id == "org.freedesktop.systemd1.manage-units" &&
+        units.indexOf(action.lookup("unit")) >= 0 && verbs.indexOf(action.lookup("verb")) >= 0) {
+        return polkit.Result.YES;
+    }
+});
+END
+    # polkit loads a rule as soon as it changes.
+    mv -f $POLKIT_RULE.new $POLKIT_RULE
+    if [ -n "$UNITS" ]; then
+        printf '%s\n' "# Lets the peer report why a unit has crashed. From install.sh --allow-unit." \
+            '[Service]' SupplementaryGroups=systemd-journal >"$WORK/allow-unit.conf"
+        install_drop_in "$WORK/allow-unit.conf"
+    fi
+    say "Allowed the peer to manage$UNITS$DRAIN_UNITS."
+}
+
 # systemd gives the data directory to the service's user when that starts.
 unconfine() {
     if [ $INIT = systemd ]; then
-        cmp -s "$UNPACKED/share/grapevine/unconfined.conf" $DROP_IN && return
-        touch $UNFINISHED
-        mkdir -p "${DROP_IN%/*}"
-        cp "$UNPACKED/share/grapevine/unconfined.conf" $DROP_IN
-        systemctl daemon-reload
+        install_drop_in "$UNPACKED/share/grapevine/unconfined.conf"
     elif ! grep -qsx command_user=root:root $OPENRC_SETTINGS; then
         touch $UNFINISHED
         control stop peer >/dev/null 2>&1 || true
-        chown -R root:root $DATA
+        chown -R root:root $PEER_DATA
         mkdir -p /etc/conf.d
         printf '\ncommand_user=root:root\n' >>$OPENRC_SETTINGS
     fi
 }
 
-is_unconfined() { [ -e $DROP_IN ] || grep -qsx command_user=root:root $OPENRC_SETTINGS; }
+is_unconfined() { [ -e $DROP_INS/unconfined.conf ] || grep -qsx command_user=root:root $OPENRC_SETTINGS; }
 
-sets_owners() { grep -qsE '^ *"[ug]id": [0-9]' $DATA/deployments.json; }
+sets_owners() { grep -qsE '^ *"[ug]id": [0-9]' $PEER_DATA/deployments.json; }
 
 refuse_privileged_deployments() {
-    outside=$(sed -n 's/^ *"path": "\(.*\)",$/\1/p' $DATA/deployments.json 2>/dev/null | grep -vE "^(/srv/grapevine|$DATA)/" | head -n 1)
+    outside=$(sed -n 's/^ *"path": "\(.*\)",$/\1/p' $PEER_DATA/deployments.json 2>/dev/null | grep -vE "^(/srv/grapevine|$PEER_DATA)/" | head -n 1)
     [ -z "$outside" ] || fail "a confined peer cannot deploy to $outside; first move it to /srv/grapevine, or remove it" 2
     ! sets_owners || fail "a confined peer cannot set a deployment's owner or group; first remove those keys" 2
 }
@@ -504,11 +652,11 @@ refuse_privileged_deployments() {
 # Gives the peer's user what the peer has written as root. The data of other users stays theirs.
 confine() {
     control stop peer >/dev/null 2>&1 || true
-    chown -R grapevine:grapevine $DATA
+    [ ! -e $PEER_DATA ] || chown -R grapevine:grapevine $PEER_DATA
     # BusyBox has no --from.
     [ ! -e /srv/grapevine ] || sets_owners || chown -hR --from=root grapevine /srv/grapevine 2>/dev/null ||
         find /srv/grapevine -user root -exec chown -h grapevine {} +
-    rm -f $DROP_IN
+    rm -f $DROP_INS/unconfined.conf
     if [ $INIT = systemd ]; then systemctl daemon-reload; else sed -i '/^command_user=root:root$/d' $OPENRC_SETTINGS; fi
 }
 
@@ -530,6 +678,10 @@ install_settings() {
     fi
     # The server issues a missing certificate when it starts.
     if $HTTPS && [ ! -e "$(server_data)/tls.crt" ]; then touch $UNFINISHED; fi
+    if has_second_role && { $WITH_PEER || $UNCONFINED; }; then separate_peer; fi
+    # Left by an installation whose configuration was deleted. It would hide this peer's data.
+    if [ $table-$PEER_DATA = peer-$DATA ] && rm $DROP_INS/beside-server.conf 2>/dev/null; then systemctl daemon-reload; fi
+    [ -z "$UNITS$DRAIN_UNITS" ] || allow_units
     if $UNCONFINED; then unconfine; fi
     if $CONFINED && is_unconfined; then touch $UNFINISHED && confine; fi
     for role in $RUNNING; do
@@ -578,14 +730,20 @@ publish_ca() {
     attempt "copy $trusted to $CA_FILE" install -m 644 "$WORK/ca" $CA_FILE
 }
 
-api_url() {
-    host=$(setting serve host)
-    port=$(setting serve port)
+# local_host KEY: prints the host at which this machine reaches one of the server's listeners.
+local_host() {
+    host=$(setting serve "$1")
     case $host in
         '' | 0.0.0.0) host=127.0.0.1 ;;
         ::) host='[::1]' ;;
         *:*) host="[$host]" ;;
     esac
+    say "$host"
+}
+
+api_url() {
+    host=$(local_host host)
+    port=$(setting serve port)
     # A shell would expand the brackets of an IPv6 address.
     case $host in \[*) say "'https://$host:${port:-8000}'" ;; *) say "https://$host:${port:-8000}" ;; esac
 }
@@ -620,7 +778,10 @@ await() {
     fi
     deadline=$(($(date +%s) + PATIENCE_S))
     until (unset http_proxy all_proxy ALL_PROXY && download "http://$address/metrics" -) 2>/dev/null | grep -q "^$3 [1-9]"; do
-        if administer cluster status --json 2>/dev/null | grep -q '"revoked":true'; then
+        if membership "$1" | grep -q '"revoked":true'; then
+            if [ "$1" = peer ] && has_second_role; then
+                fail "the peer was revoked; stop grapevine-peer, run 'sudo grapevine cluster leave --data-dir $SECOND_DATA', and use --with-peer again"
+            fi
             fail "this machine was revoked; stop grapevine-$1, run 'sudo grapevine cluster leave', and use a new invitation"
         fi
         control is-running "$1" || fail "grapevine-$1 has stopped; see $(log_of "$1")"
@@ -628,6 +789,33 @@ await() {
         sleep 0.2 2>/dev/null || sleep 1
     done
     say "grapevine-$1 is $4."
+}
+
+start_and_enable() {
+    control start "$1" >/dev/null 2>&1 || fail "grapevine-$1 failed to start; see $(log_of "$1")"
+    attempt "enable grapevine-$1" control enable "$1"
+    RUNNING="$RUNNING $1"
+}
+
+# Needs the running server.
+enrol_second_role() {
+    if [ -z "$(peer_id)" ]; then
+        port=$(setting serve peer-port)
+        name=$(setting peer machine-name)
+        attempt "invite the peer" administer cluster invite --address "$(local_host peer-host):${port:-9001}" \
+            --role peer --uses 1 --expires 5m ${LABELS:+"--label=$LABELS"}
+        INVITATION=$(grep -o 'gv1\.[A-Za-z0-9_=-]*' "$WORK/log" | sed -n 1p)
+        attempt "enrol the peer" join_with_invitation --data-dir $SECOND_DATA ${name:+"--machine-name=$name"}
+        say "This machine's peer has joined${name:+ as $name}."
+    elif [ -n "$LABELS" ]; then
+        attempt "label the peer" administer cluster label "$(peer_id)" "$LABELS"
+    fi
+}
+
+start_second_role() {
+    if $WITH_PEER; then enrol_second_role; fi
+    if $WITH_PEER || { ! $WAS_INSTALLED && [ -n "$(peer_id)" ]; }; then start_and_enable peer; fi
+    case $RUNNING in *peer*) await peer peer grapevine_peer_servers "listed by the server" ;; esac
 }
 
 # An upgrade leaves a stopped service stopped.
@@ -639,18 +827,25 @@ start_service() {
         return
     fi
     if [ -n "$INVITATION" ] || [ "$ACTION" = server ] || ! $WAS_INSTALLED; then
-        control start "$role" >/dev/null 2>&1 || fail "grapevine-$role failed to start; see $(log_of "$role")"
-        attempt "enable grapevine-$role" control enable "$role"
-        RUNNING="$RUNNING $role"
+        start_and_enable "$role"
     fi
     case $role-$RUNNING in
         peer-*peer*) await peer peer grapevine_peer_servers "listed by the server" ;;
         server-*server*)
             await server serve grapevine_ready ready
+            if has_second_role; then start_second_role; fi
             if $HTTPS; then describe_client; fi
             say "Add machines with: sudo $INSTALLED cluster invite --uses 10"
             ;;
     esac
+}
+
+# The package's prerm and postrm do the same. Stopping a drain unit deletes its firewall rule.
+remove_rules() {
+    attempt "end the port drains" systemctl stop 'grapevine-drain@*.service' 'grapevine-delay@*.service'
+    systemctl reset-failed 'grapevine-drain@*.service' 'grapevine-delay@*.service' || true
+    rm -f $POLKIT_RULE $DROP_INS/allow-unit.conf
+    rmdir $DROP_INS 2>/dev/null || true
 }
 
 uninstall() {
@@ -659,8 +854,11 @@ uninstall() {
         control stop "$role" >/dev/null 2>&1 || true
         control disable "$role" >/dev/null 2>&1 || true
     done
+    cat $CONFIG >"$WORK/config" 2>/dev/null || true
+    locate_peer
     # The next installation must choose --unconfined again.
     if is_unconfined; then confine; fi
+    [ $INIT != systemd ] || remove_rules
     if [ $FORMAT = deb ]; then
         attempt "remove the package" dpkg --remove grapevine
     else
@@ -671,6 +869,7 @@ uninstall() {
         [ $INIT != systemd ] || systemctl daemon-reload
     fi
     say "Removed Grapevine. Kept $CONFIG, $DATA and the deployed and exported files."
+    [ ! -e $SECOND_DATA ] || say "Kept the peer's data in $SECOND_DATA."
     [ ! -e $DOWNLOADS ] || say "Kept the release files in $DOWNLOADS."
     say "If this machine was a peer, run 'sudo grapevine cluster retire NAME' on the server, so that deliveries stop waiting for it."
 }
@@ -689,6 +888,7 @@ main() {
         return
     fi
     have curl || have wget || fail "this script needs curl or wget" 2
+    refuse_missing_programs
     choose_file
     WAS_INSTALLED=false
     [ ! -e "$INSTALLED" ] || [ -e $UNFINISHED ] || WAS_INSTALLED=true
