@@ -249,7 +249,7 @@ fn concepts_page_has_no_untested_examples() {
 #[test]
 fn install_commands_are_valid() {
     let machine = Machine::new();
-    let blocks: [String; 4] = examples("docs/INSTALL.md", &[]);
+    let [_tested_with_the_package, blocks @ ..] = examples::<5>("docs/INSTALL.md", &[]);
     assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
     for block in blocks {
         machine.run(&block);
