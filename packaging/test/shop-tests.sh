@@ -28,7 +28,7 @@ with_tills() {
 
 # start_proxy MACHINE: adds the machine to both balancers.
 start_proxy() {
-    echo "server { listen 8081; $(drain_recipe 2) } server { listen 8082; $(drain_recipe 4) }" | append "$1" /etc/nginx/conf.d/shop.conf
+    echo "server { listen 8081; $(drain_recipe 3) } server { listen 8082; $(drain_recipe 5) }" | append "$1" /etc/nginx/conf.d/shop.conf
     on "$1" systemctl start nginx
 }
 
@@ -70,8 +70,8 @@ shop_opens_behind_two_balancers() {
     as_admin office "grapevine machines" | grep -P '^ci/shop\.service .* shop\.toml +till1, till2, till3'
 
     for number in 0 1 2 3; do start_proxy "${TILLS[number]}"; done
-    drain_recipe 3 | with_tills 8081 | append office /etc/nginx/conf.d/shop.conf
-    drain_recipe 5 | with_tills 8082 | sed s/8088/8089/ | on office tee /etc/haproxy/haproxy.cfg
+    drain_recipe 4 | with_tills 8081 | append office /etc/nginx/conf.d/shop.conf
+    drain_recipe 6 | with_tills 8082 | sed s/8088/8089/ | on office tee /etc/haproxy/haproxy.cfg
     on office systemctl start nginx haproxy
     eventually on office journalctl --unit haproxy --grep 'web-5 is DOWN'
     for port in 8088 8089; do
