@@ -427,7 +427,7 @@ name_machine() {
 
 check_labels() {
     printf '[cluster.invite]\nlabel = ["%s"]\n' "$LABELS" >"$WORK/labels"
-    "$NEW" config check "$WORK/labels" >"$WORK/log" 2>&1 || fail "$(sed -n 's/.*\[cluster.invite\]: //p' "$WORK/log")" 2
+    "$NEW" config check "$WORK/labels" >"$WORK/log" 2>&1 || fail "$(sed -n 's/ (from .*//; s/.*\[cluster.invite\]: //p' "$WORK/log")" 2
 }
 
 # Writes $WORK/config. An existing configuration changes only as the options ask.
@@ -460,7 +460,11 @@ prepare_configuration() {
     if $EXPORTS && [ -z "$(setting peer export)" ]; then configure peer export /srv/grapevine; fi
     attempt "check the configuration" administer config check
     [ -n "$WAS_ROLE$RUNNING" ] || refuse_busy_ports $table
-    if $WITH_PEER && [ -z "$(peer_id)" ]; then refuse_busy_ports peer; fi
+    if $WITH_PEER && [ -z "$(peer_id)" ]; then
+        refuse_busy_ports peer
+    elif $WITH_PEER && [ -z "$WAS_ROLE" ]; then
+        fail "the peer in $SECOND_DATA belongs to an earlier cluster; restore that server's data, or move the directory aside" 2
+    fi
     if $CONFINED && is_unconfined; then refuse_privileged_deployments; fi
 }
 

@@ -39,8 +39,8 @@ unit_property() { on solo systemctl show --value --property "$2" "$1"; }
 # page_at MACHINE HOST [CURL-OPTION]...: requests the application's page from MACHINE.
 page_at() { on "$1" curl --silent --fail --globoff --max-time 30 "${@:3}" "http://$2:8080/page"; }
 
-# without_program PATH COMMAND...: runs a command while solo lacks a program.
-without_program() {
+# without_path PATH COMMAND...: runs a command while solo lacks a file or directory.
+without_path() {
     on solo mv "$1" /root/absent
     "${@:2}"
     on solo mv /root/absent "$1"
@@ -134,13 +134,13 @@ refused_options_install_nothing() {
     for value in 0 080 65536 99999999999999999999 http 80,81 '80 81'; do refuses solo "needs one port" "$install --allow-port '$value'"; done
     for value in 'a b' 'a"' $'a\nb' 'web*' ../web -web web@ .service; do refuses solo "one unit" "$install --allow-unit '$value'"; done
     refuses solo "own units" "$install --allow-unit grapevine-server"
-    refuses solo "invalid value 'web'" "$install --label web"
+    refuses solo "is not a label.*env=prod$" "$install --label web"
     refuses solo "the server's name" "$install --machine-name solo"
     refuses solo "needs --server" "$SOLO_INSTALL --with-peer"
     refuses solo "labels come from the invitation" "$SOLO_INSTALL --server --label role=web"
     refuses solo "add a peer with" "$SOLO_INSTALL --server --allow-unit shop"
-    without_program /usr/sbin/nft refuses solo "install the package nftables" "$install --allow-port 8080"
-    without_program /usr/bin/pkaction refuses solo "install the package polkitd" "$install --allow-unit shop"
+    without_path /usr/sbin/nft refuses solo "install the package nftables" "$install --allow-port 8080"
+    without_path /usr/bin/pkaction refuses solo "install the package polkitd" "$install --allow-unit shop"
     on solo install -D /dev/stdin /opt/old/pkaction <<<$'#!/bin/sh\necho pkaction version 0.105'
     refuses solo "before 0.106" "$(as_last_step "$install" "env PATH=/opt/old:/usr/bin") --allow-unit shop"
     on solo systemd-run --unit squatter --socket-property ListenStream=9002 sleep 1000
@@ -231,7 +231,7 @@ permission_covers_only_the_named_units() {
 }
 
 missing_nft_fails_before_the_drain() {
-    without_program /usr/sbin/nft push_fails_before_the_drain nftables
+    without_path /usr/sbin/nft push_fails_before_the_drain nftables
     push_sample shop good
 }
 
@@ -288,6 +288,7 @@ release_of_a_running_invocation_is_kept() {
     running=$(on solo readlink "/proc/$(unit_property steady MainPID)/cwd")
     for page in two three; do push_sample steady "$page" 'signal.pause()'; done
     on solo systemctl restart grapevine-peer
+    on_solo "grapevine status --service steady --wait 1m"
     for page in four five; do push_sample steady "$page" 'signal.pause()'; done
     prints one on solo cat "$running/page"
     on solo systemctl restart steady
@@ -466,6 +467,7 @@ server_with_a_peer_is_uninstalled_and_returns() {
     prints "" on solo find /var/lib/grapevine /var/lib/grapevine-peer ! -user grapevine
     on solo dpkg --purge grapevine
     prints "" on solo find /etc/systemd/system -name 'grapevine-*'
+    without_path /var/lib/grapevine refuses solo "an earlier cluster" "$SOLO_INSTALL --server --with-peer"
 
     # The option also adds the peer to a running server.
     on_solo "$SOLO_INSTALL --server --https && $SOLO_INSTALL --server --with-peer"
