@@ -218,10 +218,15 @@ hardened_machine_joins_with_a_wrapped_invitation() {
     is_online fresh5
     prints "" on fresh5 find /usr /usr/local -maxdepth 1 -name 'grapevine-install*'
 
+    # Otherwise systemd could restart the peer while the installer still unpacks.
+    on fresh5 install -D -m 644 /dev/stdin /run/systemd/system/grapevine-peer.service.d/slow.conf <<<$'[Service]\nRestartSec=1h'
+    on fresh5 systemctl daemon-reload
     on fresh5 systemctl kill --signal KILL grapevine-peer
     eventually prints auto-restart property fresh5 peer SubState
     as_admin fresh5 "$line" | grep Restarted
     is_online fresh5
+    on fresh5 rm -r /run/systemd/system/grapevine-peer.service.d
+    on fresh5 systemctl daemon-reload
 }
 
 retired_machine_is_told_at_once() {
