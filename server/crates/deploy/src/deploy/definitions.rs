@@ -209,10 +209,15 @@ impl Deployer {
         let candidates = self.candidates.lock();
         let statuses = self.statuses.lock();
         let views = statuses.views(&candidates);
+        let configuration = views.iter().find(|it| it.target.source == Source::ConfigFrom).map(|it| it.target.name());
         let others = views.iter().zip(statuses.slots.values()).filter(|(it, _)| it.target.source != Source::ConfigFrom);
-        others
-            .filter(|(_, slot)| slot.is_changed || slot.is_outdated)
-            .find_map(|(view, slot)| find(view.adoption(slot.inherited.as_ref())))
+
+        others.filter(|(_, slot)| slot.is_changed || slot.is_outdated).find_map(|(view, slot)| {
+            // It has waited only for the configuration's own swap, and has yet to notice that this is over.
+            let awaited = view.report.and_then(|report| report.awaited.as_ref());
+            let is_waking = awaited.is_some_and(|name| Some(name) == configuration && !slot.awaited.contains(name));
+            find(if is_waking { Adoption::Applying } else { view.adoption(slot.inherited.as_ref()) })
+        })
     }
 
     pub(super) async fn wait_until(&self, condition: impl Fn(&Self) -> bool) {
