@@ -27,6 +27,9 @@ pub(super) fn parse(value: &Value) -> Result<HealthCheck, String> {
 
 fn url(value: &Value) -> Result<String, String> {
     let [only] = items(value) else { return Err(EXPECTED.to_owned()) };
+    if !string(only)?.contains("://") {
+        return Err("the URL must start with http:// or https://".to_owned());
+    }
     let url = Url::parse(string(only)?).map_err(|error| format!("invalid URL: {error}"))?;
     if ["http", "https"].contains(&url.scheme()) { Ok(url.into()) } else { Err(EXPECTED.to_owned()) }
 }

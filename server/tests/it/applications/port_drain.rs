@@ -136,3 +136,14 @@ async fn single_machine_whose_check_keeps_failing_stops_delaying_its_clients() {
     shop.wait_until_stopped(&format!("grapevine-delay@{port}")).await;
     shop.workspace.expect(1, "status code");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn push_warns_while_nothing_listens_on_the_drained_port() {
+    let fleet = Fleet::cluster(0, &[]);
+    let [port] = free_ports();
+    let shop = Shop::start(&fleet, &keys(port)).await;
+    assert!(push(&shop.workspace, "two", 0).contains("nothing listens"));
+
+    let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    assert!(!push(&shop.workspace, "three", 0).contains("nothing listens"));
+}

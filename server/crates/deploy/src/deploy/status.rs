@@ -77,6 +77,7 @@ pub(super) struct Slot {
 pub(super) enum Warning {
     OldProcess,
     OpenConnections,
+    UnusedPort,
     DisabledUnit,
 }
 

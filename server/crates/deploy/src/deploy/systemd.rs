@@ -69,6 +69,9 @@ impl Supervisor<'_> {
             Step::Health | Step::Ready => command.await,
             Step::Undrain => {
                 self.open_ports().await.map_err(fault)?;
+                if let Some(drain) = self.target.systemd.drain {
+                    (self.warn)(Warning::UnusedPort, port_drain::describe_unused(drain).await);
+                }
                 let is_done = self.drain_units().any(|unit| self.is_supplied(step, "stop", &[unit]));
                 if is_done { Ok(()) } else { command.await }
             }

@@ -21,6 +21,7 @@ const MAX_DELAYING_WAIT: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The kernel's numbers for ESTABLISHED and SYN-RECV.
 const OPEN_STATES: [&str; 2] = ["01", "03"];
+const LISTEN_STATE: &str = "0A";
 
 pub(super) async fn check(drain: PortDrain) -> Result<(), String> {
     let unit = drain.unit();
@@ -58,7 +59,9 @@ pub(super) async fn wait(drain: PortDrain, timeout: Duration) -> Result<(), Stri
     let mut was_empty = false;
     loop {
         sleep(INTERVAL).await;
-        let open = spawn_blocking(move || count(drain)).await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        let open = spawn_blocking(move || count(|line| is_awaited(drain, line)))
+            .await
+            .unwrap_or_else(|error| Err(io::Error::other(error)));
         let open = open.map_err(|error| format!("failed to list the connections to port {port}: {error}"))?;
         if open == 0 && was_empty {
             return Ok(());
@@ -75,12 +78,23 @@ pub(super) async fn wait(drain: PortDrain, timeout: Duration) -> Result<(), Stri
     }
 }
 
-fn count(drain: PortDrain) -> io::Result<u64> {
+/// Returns a warning if the drain has had no effect.
+pub(super) async fn describe_unused(PortDrain { port, .. }: PortDrain) -> Option<String> {
+    let is_listener = move |line: &str| {
+        let mut fields = line.split_whitespace();
+        Some(address(fields.nth(1)?)?.port() == port.get() && fields.nth(1)? == LISTEN_STATE)
+    };
+    let listeners = spawn_blocking(move || count(is_listener)).await.ok()?.ok()?;
+    (listeners == 0).then(|| format!("nothing listens on the drained port {port}; set `drain` to the service's port"))
+}
+
+/// Counts the lines of the kernel's lists of sockets that match.
+fn count(matches: impl Fn(&str) -> Option<bool>) -> io::Result<u64> {
     let mut open = 0;
     // IPv6 may be disabled.
     for table in [File::open("/proc/self/net/tcp")?].into_iter().chain(File::open("/proc/self/net/tcp6")) {
         for line in BufReader::new(table).lines() {
-            open += u64::from(is_awaited(drain, &line?) == Some(true));
+            open += u64::from(matches(&line?) == Some(true));
         }
     }
     Ok(open)

@@ -115,6 +115,7 @@ impl Watch {
                 Err(Fault { has_crashed: follows_reload && is_strict, ..Fault::new(Step::Health, &crash.message) })
             }
             None if status.is_active() => Ok(()),
+            None if status.load == "not-found" => Err(Fault::new(Step::Health, &format!("{unit} does not exist"))),
             None => Err(Fault::new(Step::Health, &format!("{unit} is {}", status.active))),
         };
         self.seen.lock().insert(unit.clone(), Sighting { status, at_ms, follows_reload, crash });
