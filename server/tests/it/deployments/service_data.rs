@@ -1,5 +1,6 @@
 //! Deployments leave a service, its data and its processes alone.
 
+use std::cmp::Ordering;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::process::Command;
@@ -92,7 +93,8 @@ async fn failing_commands_cannot_change_the_live_release_through_links() {
     site.push("good", 0);
     let modified = || site.workspace.path("srv/live/generated").metadata().unwrap().modified().unwrap();
     let before = modified();
-    for step in ["check", "reload"] {
+    // The reload has changed the file in a linked release, so the revert makes the published one newer.
+    for (step, age) in [("check", Ordering::Equal), ("reload", Ordering::Greater)] {
         let script =
             format!("#!/bin/sh\nif [ $1 = {step} ] && grep -q bad page; then echo new >generated; exit 1; fi\n");
         write_script(site.workspace.path("hook.new"), script);
@@ -101,7 +103,8 @@ async fn failing_commands_cannot_change_the_live_release_through_links() {
         site.workspace.run("push site");
         site.web.process().wait_for_log(format!("failed: {step}: "));
         // A failed check is repeated, and each run writes again.
-        let is_intact = async || site.workspace.read("srv/live/generated") == "published" && modified() == before;
+        let is_intact =
+            async || site.workspace.read("srv/live/generated") == "published" && modified().cmp(&before) == age;
         eventually("the live file is intact", is_intact).await;
     }
     assert_eq!(site.workspace.read("srv/live/generated"), "published");
@@ -195,11 +198,16 @@ async fn predecessor_gives_way_on_btrfs_and_xfs_only_if_that_frees_enough() {
         push("model/weights", 3, 16, 0);
 
         push("model/small", 4, 0, 0);
+        let has_release = |prefix: &[u8]| {
+            let is_release =
+                |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name().as_encoded_bytes().starts_with(prefix);
+            fs::read_dir(disk.join(".live.releases")).unwrap().flatten().any(is_release)
+        };
+        // The peer prunes after its report, which would free space again.
+        eventually("v2 is deleted", async || !has_release(b"v2-")).await;
         leave_free(&disk, "more", 6 << 20);
-        let predecessor =
-            |entry: fs::DirEntry| entry.path().is_dir() && entry.file_name().as_encoded_bytes().starts_with(b"v3-");
         push("model/large", 5, 12, 1);
-        assert!(fs::read_dir(disk.join(".live.releases")).unwrap().flatten().any(predecessor), "{kind}");
+        assert!(has_release(b"v3-"), "{kind}");
     }
 }
 

@@ -73,6 +73,12 @@ async fn predicted_restarts_are_the_ones_that_a_push_causes() {
         assert_eq!(operator.take_reloads().len(), usize::from(effect.starts_with("restarts")), "{text}");
         assert_eq!(operator.preview(&text), ["changes no service"]);
     }
+
+    operator.push("shop", "two", "", 0);
+    let added = operator.preview(&text.replace("\nremoved = true", ""));
+    assert_eq!(added, ["adds service shop (alice/shop) on 1 machine: web"]);
+    operator.push_configuration(0);
+    assert_eq!(operator.take_reloads().len(), 1, "the push waits for a service that it adds again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
