@@ -269,7 +269,9 @@ async fn failed_configuration_reaches_no_further_service_through_a_rollout_or_it
     site.define(&[CODE, ENV], 1);
     site.hooks.take_runs();
     site.push("code", "two", "", 0);
-    site.wait_for_status("code", "passed on 1 of 3 machines").await;
+    // The rollout can pass all its stages between two requests for its status.
+    let has_candidate = |number| site.workspace.read(&format!("web-{number}/live/page")) == "two";
+    eventually("the rollout has begun", async || (1..=3).any(has_candidate)).await;
     site.workspace.run("rollback fleet --wait 1m");
     site.workspace.run("status code --wait 1m");
     assert_eq!(site.take_reloads(), ["code two"; 3]);
