@@ -50,13 +50,17 @@ async fn failed_releases_change_neither_the_live_one_nor_the_blob() {
     let changed = || files_in(&workspace.path("live/")).into_values().map(|(path, _)| path.metadata().unwrap());
     let times = || changed().map(|found| (found.ino(), found.ctime(), found.ctime_nsec())).collect::<Vec<_>>();
     let before = times();
-    for marker in ["site/bad-check", "site/bad-reload"] {
+    // A revert gives a new time to the files that differ from those of the failed release.
+    let mut differing = ["live/large/a", "live/d0/f0"].map(|path| workspace.path(path).metadata().unwrap().ino());
+    differing.sort_unstable();
+    for (marker, renewed) in [("site/bad-check", [].as_slice()), ("site/bad-reload", differing.as_slice())] {
         workspace.write(marker, "");
         workspace.expect(1, "push site --wait 1m");
         assert!(serves(&fleet, &peer, &archive(&workspace.path("site"))).await);
         fs::remove_file(workspace.path(marker)).unwrap();
         assert_live(&workspace);
-        assert_eq!(times(), before);
+        let touched: Vec<_> = times().into_iter().filter(|it| !before.contains(it)).map(|(inode, ..)| inode).collect();
+        assert_eq!(touched, renewed);
     }
 }
 
