@@ -1,10 +1,13 @@
 //! The free space on a peer's disk, and the part of it that must stay free.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use rustix::fs::statvfs;
+use rustix::fs::{statfs, statvfs};
 use shared::format::bytes;
+
+use crate::os;
 
 /// Upper bound of the default amount of disk space left free.
 const MAX_KEEP_FREE_BYTES: u64 = 1 << 30;
@@ -43,15 +46,16 @@ pub fn check_free_space(dir: &Path, size_bytes: u64, keep_free_bytes: Option<u64
     Err(io::Error::new(io::ErrorKind::StorageFull, message))
 }
 
-/// Btrfs and XFS free the blocks of deleted files only in the background. Returns whether that was finished now.
-#[cfg(target_os = "linux")]
-pub fn release_deleted(dir: &Path) -> bool {
-    const BTRFS_AND_XFS: [i128; 2] = [0x9123_683e, 0x5846_5342];
-    rustix::fs::statfs(dir).is_ok_and(|disk| BTRFS_AND_XFS.contains(&disk.f_type.into()))
-        && std::fs::File::open(dir).is_ok_and(|dir| rustix::fs::syncfs(dir).is_ok())
+/// ZFS frees the blocks of deleted files in the background, and [`release_deleted`] cannot wait for that.
+#[doc(hidden)] // internal
+pub fn is_slow_to_free(dir: &Path) -> bool {
+    const ZFS: i128 = 0x2fc1_2fc1;
+    statfs(dir).and_then(os::file_system_magic).is_ok_and(|magic| magic == ZFS)
 }
 
-#[cfg(not(target_os = "linux"))]
-pub fn release_deleted(_dir: &Path) -> bool {
-    false
+/// Btrfs and XFS free the blocks of deleted files only in the background. Returns whether that was finished now.
+pub fn release_deleted(dir: &Path) -> bool {
+    const BTRFS_AND_XFS: [i128; 2] = [0x9123_683e, 0x5846_5342];
+    statfs(dir).and_then(os::file_system_magic).is_ok_and(|magic| BTRFS_AND_XFS.contains(&magic))
+        && File::open(dir).is_ok_and(|dir| os::sync_file_system(&dir).is_ok())
 }

@@ -17,6 +17,10 @@ pub mod log_lines;
 pub mod log_throttle;
 pub mod name_filter;
 pub mod names;
+#[doc(hidden)] // internal
+pub mod os;
+#[doc(hidden)] // internal
+pub mod patch_savings;
 pub mod paths;
 pub mod pem;
 pub mod private_file;

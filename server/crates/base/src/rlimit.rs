@@ -9,12 +9,15 @@ const SERVER_FDS: u64 = 64;
 /// Descriptors reserved per local peer: three journal files, a listener, both ends of up to eight links, and slack for
 /// churn.
 const PEER_FDS: u64 = 24;
+/// macOS reports no hard limit, but may refuse a soft limit above its `OPEN_MAX`. Linux always has a hard limit.
+const OPEN_MAX: u64 = 10_240;
 
 /// Raises the soft limit on open files to the hard limit. Returns the limit in effect.
 pub fn raise_limit() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    let limit = if raised.is_ok() { maximum } else { current };
+    let wanted = maximum.or(current.map(|current| current.max(OPEN_MAX)));
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum });
+    let limit = if raised.is_ok() { wanted } else { current };
     if let Err(error) = raised {
         debug!(%error, "failed to raise the open file limit");
     }

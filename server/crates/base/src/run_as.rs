@@ -6,14 +6,15 @@
 use std::io;
 
 use rustix::process::{Gid, Uid, getegid, geteuid, getgid, getuid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+
+use crate::os;
 
 /// Switches this thread's effective user and groups. Call it before starting other threads.
 ///
 /// # Errors
 /// Fails unless the process may change its credentials.
 pub fn assume(user: Uid, group: Gid, other_groups: &[Gid]) -> io::Result<()> {
-    set_thread_groups(other_groups)?;
+    os::set_thread_other_groups(other_groups)?;
     switch(user, group)
 }
 
@@ -27,13 +28,13 @@ pub fn as_invoker<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         return work();
     }
     let group = getegid();
-    set_thread_res_uid(None, Uid::ROOT, None)?;
-    let result = set_thread_res_gid(None, getgid(), None).map_err(io::Error::from).and_then(|()| work());
+    os::set_thread_user(Uid::ROOT)?;
+    let result = os::set_thread_group(getgid()).map_err(io::Error::from).and_then(|()| work());
     switch(user, group).and(result)
 }
 
 fn switch(user: Uid, group: Gid) -> io::Result<()> {
     // Only root may change the group, so it comes first.
-    set_thread_res_gid(None, group, None)?;
-    Ok(set_thread_res_uid(None, user, None)?)
+    os::set_thread_group(group)?;
+    Ok(os::set_thread_user(user)?)
 }

@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use grapevine_base::os;
 use parking_lot::Mutex;
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::procfs::now_ns;
 use crate::update_ids::{Arrival, VERSION_FILES};
@@ -32,7 +32,7 @@ pub(crate) struct Progress {
 impl Progress {
     /// Creates the counters in a memfd, so that even a killed run leaves no file behind.
     pub(crate) fn new(nodes: usize) -> io::Result<Self> {
-        let file = File::from(memfd_create("grapevine-bench", MemfdFlags::empty())?);
+        let file = os::create_in_memory("grapevine-bench")?;
         file.set_len(slot_offset(nodes))?;
         Ok(Self { file, nodes })
     }

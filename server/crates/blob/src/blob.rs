@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustix::fs::{FallocateFlags, fallocate};
+use grapevine_base::os;
 use shared::content::manifest::Manifest;
 use shared::wire::layout::{Extent, Layout};
 
@@ -210,8 +210,7 @@ impl Blob {
     pub fn remap(&mut self, extent: Extent) {
         if extent.pack != 0 {
             // Without holes, the space stays in use until the blob is deleted.
-            let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            fallocate(&self.own, flags, extent.start, extent.len).unwrap_or_default();
+            os::punch_hole(&self.own, extent.start, extent.len).unwrap_or_default();
         }
         Arc::make_mut(&mut self.layout).remap(extent);
     }

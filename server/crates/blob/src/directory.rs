@@ -2,11 +2,12 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, RenameFlags, linkat, openat, renameat_with};
+use grapevine_base::os;
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, openat, renameat_with};
 use rustix::io::Errno;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::layout::Layout;
@@ -179,7 +180,7 @@ fn open_layers(path: &Path, may_be_short: bool) -> Result<Blob, OpenError> {
 
 /// Creates a hard link to an open file. Fails if the file was deleted.
 pub fn link(file: &File, path: &Path) -> io::Result<()> {
-    Ok(linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), CWD, path, AtFlags::SYMLINK_FOLLOW)?)
+    Ok(os::link(file, CWD, path)?)
 }
 
 /// Makes the empty directory `path` a durable copy of a layered blob, whose packs the caller has synced. For a blob with

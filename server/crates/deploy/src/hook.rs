@@ -8,9 +8,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::os;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::update::FileUpdate;
 use tokio::process::{Child, Command};
@@ -249,12 +249,11 @@ impl Hook {
 fn spawn_with_huge_pages(command: &mut Command) -> io::Result<Child> {
     static SPAWNING: Mutex<()> = Mutex::new(());
     let _lock = SPAWNING.lock();
-    let was_disabled =
-        transparent_huge_pages_are_disabled() == Ok(true) && disable_transparent_huge_pages(false).is_ok();
+    let was_disabled = os::are_huge_pages_disabled() == Ok(true) && os::disable_huge_pages(false).is_ok();
     let child = command.spawn();
     if was_disabled {
         // The same call has just worked.
-        let _disabled = disable_transparent_huge_pages(true);
+        let _disabled = os::disable_huge_pages(true);
     }
     child
 }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use grapevine_base::os;
 use rustix::net::sockopt;
 use rustls::pki_types::ServerName;
 use rustls::server::Acceptor;
@@ -235,8 +236,7 @@ impl Connection {
     /// system's retransmission timeout applies otherwise.
     pub fn limit_unacknowledged(&self, limit: Duration) {
         let limit_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
-        #[cfg(target_os = "linux")]
-        if let Err(error) = sockopt::set_tcp_user_timeout(&self.stream, limit_ms) {
+        if let Err(error) = os::set_tcp_user_timeout(&self.stream, limit_ms) {
             tracing::debug!("failed to set TCP_USER_TIMEOUT for {}: {error}", self.remote);
         }
     }

@@ -3,7 +3,7 @@
 use std::fmt::{Debug, Display};
 use std::fs::{self, Permissions};
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -166,6 +166,13 @@ impl Process {
         let files = fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap();
         let leads_to = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
         leads_to.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
+    }
+
+    /// Returns the open files that were created in `dir` and have no name.
+    pub fn unnamed_files(&self, dir: &Path) -> Vec<fs::Metadata> {
+        let files = fs::read_dir(format!("/proc/{}/fd", self.child.id())).unwrap().flatten().map(|file| file.path());
+        let inside = files.filter(|file| fs::read_link(file).is_ok_and(|target| target.parent() == Some(dir)));
+        inside.filter_map(|file| file.metadata().ok()).filter(|found| found.nlink() == 0).collect()
     }
 
     /// Number of threads that have this name.

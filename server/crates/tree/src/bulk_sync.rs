@@ -3,18 +3,19 @@
 use std::fs::File;
 use std::io;
 
-use rustix::fs::{fstatfs, syncfs};
+use grapevine_base::os;
+use rustix::fs::fstatfs;
 use rustix::system::uname;
 
 /// Magic numbers of ext4, XFS, Btrfs and overlayfs. Elsewhere, as on FUSE, `syncfs` can succeed without syncing.
-const SYNCFS_FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x794C_7630];
+const SYNCFS_FILE_SYSTEMS: [i128; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x794C_7630];
 /// The first Linux release whose `syncfs` reports write errors.
 const SYNCFS_KERNEL: [u32; 2] = [5, 8];
 
 /// Whether [`sync_file_system`] makes the files below `dir` durable. If not, sync each file.
 pub fn is_supported(dir: &File) -> bool {
-    let kind = fstatfs(dir).ok().and_then(|disk| u32::try_from(disk.f_type).ok());
-    kind.is_some_and(|kind| is_syncfs_reliable(kind, &uname().release().to_string_lossy()))
+    let kind = fstatfs(dir).and_then(os::file_system_magic);
+    kind.is_ok_and(|kind| is_syncfs_reliable(kind, &uname().release().to_string_lossy()))
 }
 
 /// Syncs the whole file system of `dir`, including other programs' data.
@@ -22,10 +23,10 @@ pub fn is_supported(dir: &File) -> bool {
 /// # Errors
 /// A write failed, or a sandbox forbids the call.
 pub fn sync_file_system(dir: &File) -> io::Result<()> {
-    Ok(syncfs(dir)?)
+    Ok(os::sync_file_system(dir)?)
 }
 
-fn is_syncfs_reliable(file_system: u32, kernel: &str) -> bool {
+fn is_syncfs_reliable(file_system: i128, kernel: &str) -> bool {
     let release = kernel.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
     SYNCFS_FILE_SYSTEMS.contains(&file_system) && release.ge(SYNCFS_KERNEL)
 }

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use rustix::fs::{Mode, OFlags, ioctl_ficlone, open};
+use grapevine_base::os;
+use rustix::fs::{CWD, Mode};
 
 /// Returns whether files in `dir` can be cloned, as on XFS and Btrfs. Leaves nothing behind.
 pub fn are_supported(dir: &Path) -> bool {
-    let create = || open(dir, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
-    create().and_then(|original| ioctl_ficlone(create()?, original)).is_ok()
+    let create = || os::create_unnamed(CWD, dir, Mode::RUSR | Mode::WUSR);
+    create().and_then(|original| os::clone_into(&create()?, &original)).is_ok()
 }

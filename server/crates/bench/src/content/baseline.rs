@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::os;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 
@@ -109,8 +110,9 @@ fn measure_sendfile(source: &Path, copies: &[PathBuf]) -> io::Result<Cost> {
 
 fn send(file: &File, to: &TcpStream) -> io::Result<()> {
     let mut remaining = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+    let mut offset = 0;
     while remaining > 0 {
-        match rustix::fs::sendfile(to, file, None, remaining)? {
+        match os::send_file(to, file, &mut offset, remaining)? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),
             count => remaining = remaining.saturating_sub(count),
         }

@@ -64,7 +64,8 @@ pub(super) fn rename_no_replace(dir: &Dir, from: &str, name: &str) -> io::Result
 
 /// Whether the error means that the file system or a seccomp filter rejects a rename flag.
 fn is_unsupported(error: Errno) -> bool {
-    matches!(error, Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::PERM)
+    // `NOTSUP` differs from `OPNOTSUPP` on macOS.
+    [Errno::INVAL, Errno::NOSYS, Errno::NOTSUP, Errno::OPNOTSUPP, Errno::PERM].contains(&error)
 }
 
 /// Deletes `name` if its hash is in `exported_hashes`, and renames it to `NAME.mine` otherwise.

@@ -2,16 +2,17 @@
 
 use std::fs::File;
 use std::io::{self, Seek as _};
-use std::os::fd::{AsFd, AsRawFd as _};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
 use grapevine_base::free_space::check_free_space;
+use grapevine_base::os;
 use grapevine_blob::Blob;
 use grapevine_tree::attributes;
 use grapevine_tree::{direct, sparse};
-use rustix::fs::{AtFlags, CWD, Mode, StatxFlags, fchmod, fstat, linkat, statx};
+use rustix::fs::{Dev, Mode, RawMode, fchmod, fstat};
 use rustix::process::geteuid;
 use tracing::warn;
 
@@ -24,7 +25,7 @@ use crate::stored_blob;
 
 mod bulk;
 
-const LINK_MODE: u32 = 0o444;
+const LINK_MODE: RawMode = 0o444;
 
 #[derive(Debug)]
 pub(super) struct ExportDir {
@@ -222,13 +223,12 @@ impl ExportDir {
 }
 
 /// Identifies a directory's device and, from Linux 5.8, its mount. Links cannot cross bind mounts either.
-fn mount_of(dir: impl AsFd) -> io::Result<(u64, Option<u64>)> {
-    let mount = statx(&dir, "", AtFlags::EMPTY_PATH, StatxFlags::MNT_ID).ok().map(|found| found.stx_mnt_id);
-    Ok((fstat(dir)?.st_dev, mount))
+fn mount_of(dir: impl AsFd) -> io::Result<(Dev, Option<u64>)> {
+    Ok((fstat(&dir)?.st_dev, os::mount_id(dir).ok()))
 }
 
 fn link_as_temp(file: &File, dir: &Dir) -> io::Result<()> {
-    Ok(linkat(CWD, format!("/proc/self/fd/{}", file.as_raw_fd()), dir, TEMP_NAME, AtFlags::SYMLINK_FOLLOW)?)
+    Ok(os::link(file, dir, Path::new(TEMP_NAME))?)
 }
 
 fn copy_verified(blob: &Blob, mut target: &File, content: &str, blobs: &[Arc<Path>]) -> io::Result<()> {

@@ -6,6 +6,7 @@ use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use grapevine_base::os;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
 /// Linux reads this much of a script to find its interpreter.
@@ -56,7 +57,7 @@ pub fn check(program: &Path) -> Result<(), ProgramError> {
         [b'#', b'!', rest @ ..] => check_shebang(rest.split(|byte| *byte == b'\n').next().unwrap_or_default()),
         [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err(ProgramError::ByteOrderMark),
         // Other systems may fall back to a shell.
-        text if cfg!(target_os = "linux") && !text.contains(&0) => Err(ProgramError::NoShebang),
+        text if os::IS_LINUX && !text.contains(&0) => Err(ProgramError::NoShebang),
         _binary => Ok(()),
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 
-use rustix::fs::sendfile;
+use grapevine_base::os;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -127,7 +127,7 @@ impl Bulk {
         while offset < range.end {
             timeout(WRITE_TIMEOUT, self.stream.writable()).await??;
             let left = usize::try_from(range.end - offset).unwrap_or(usize::MAX);
-            let send = || Ok(sendfile(&self.stream, file, Some(&mut offset), left)?);
+            let send = || Ok(os::send_file(&self.stream, file, &mut offset, left)?);
             match self.stream.try_io(Interest::WRITABLE, send) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(_) => {}

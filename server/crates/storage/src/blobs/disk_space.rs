@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use grapevine_base::os;
 use parking_lot::Mutex;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::statvfs;
 use rustix::io::Errno;
 use tracing::{info, warn};
 
@@ -192,7 +193,7 @@ fn existing_reserve(reserve_file: &Path, reserve_bytes: u64) -> u64 {
 }
 
 fn fill(file: &File, bytes: u64) -> io::Result<()> {
-    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+    match os::allocate(file, bytes) {
         Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
             let (mut file, mut left) = (file, bytes);
             while left > 0 {

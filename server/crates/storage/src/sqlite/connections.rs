@@ -124,8 +124,8 @@ pub(super) fn connect(path: &Path, access: Access) -> rusqlite::Result<Connectio
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE;
     let connection = open_uri(&uri(path), flags, access)?;
     keep_wal_on_close(&connection)?;
-    // FULL syncs the WAL on every commit, so commits survive power loss.
-    connection.execute_batch("PRAGMA synchronous = FULL; PRAGMA foreign_keys = ON;")?;
+    // FULL syncs the WAL on every commit, so commits survive power loss. On macOS, that also needs `fullfsync`.
+    connection.execute_batch("PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA foreign_keys = ON;")?;
     // Fails if there is no space for SQLite's auxiliary files.
     probe(&connection)?;
     Ok(connection)

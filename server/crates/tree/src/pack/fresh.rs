@@ -6,6 +6,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use grapevine_base::os;
+use rustix::fs::{Mode, OFlags, open, statfs};
+use rustix::io::Errno;
+
 /// Remembers for each device whether it may cache attributes.
 #[derive(Debug, Default)]
 pub(super) struct Fresh(BTreeMap<u64, bool>);
@@ -13,7 +17,9 @@ pub(super) struct Fresh(BTreeMap<u64, bool>);
 impl Fresh {
     /// Returns the current metadata of the entry for which `stat` has returned `found`.
     pub(super) fn metadata(&mut self, location: &Path, found: Metadata) -> io::Result<Metadata> {
-        if found.is_symlink() || !*self.0.entry(found.dev()).or_insert_with(|| may_cache(location)) {
+        // Opening a pipe or a device has side effects.
+        let is_plain = found.is_file() || found.is_dir();
+        if !is_plain || !*self.0.entry(found.dev()).or_insert_with(|| may_cache(location)) {
             return Ok(found);
         }
         // An error is left to the next call.
@@ -22,27 +28,16 @@ impl Fresh {
     }
 }
 
-#[cfg(target_os = "linux")]
 fn may_cache(location: &Path) -> bool {
     /// The magic numbers of ext4, XFS, Btrfs, ZFS and tmpfs.
     const LOCAL: [i128; 5] = [0xef53, 0x5846_5342, 0x9123_683e, 0x2fc1_2fc1, 0x0102_1994];
-    !rustix::fs::statfs(location).is_ok_and(|found| LOCAL.contains(&found.f_type.into()))
+    !statfs(location).and_then(os::file_system_magic).is_ok_and(|magic| LOCAL.contains(&magic))
 }
 
-#[cfg(target_os = "linux")]
 fn refresh(location: &Path) -> io::Result<()> {
-    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-    Ok(statx(CWD, location, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS).map(drop)?)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn may_cache(_location: &Path) -> bool {
-    true
-}
-
-/// NFS revalidates a file when it is opened.
-#[cfg(not(target_os = "linux"))]
-fn refresh(location: &Path) -> io::Result<()> {
-    use rustix::fs::{Mode, OFlags, open};
-    Ok(open(location, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).map(drop)?)
+    match os::refresh_attributes(location) {
+        // NFS revalidates a file when it is opened.
+        Err(Errno::NOSYS) => Ok(open(location, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).map(drop)?),
+        refreshed => Ok(refreshed?),
+    }
 }

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use cap_std::fs::Dir;
 use grapevine_base::free_space::check_free_space;
+use grapevine_base::os;
 use grapevine_tree::bulk_sync;
-use rustix::fs::{Mode, OFlags, fstat, openat};
+use rustix::fs::{Mode, fstat};
 
 use crate::export::atomic_replace::{self, TEMP_NAME};
 use crate::export::directory::{ExportDir, copy_verified, fingerprint, link_as_temp};
@@ -44,8 +45,7 @@ impl ExportDir {
     fn unnamed_copy(&self, dir: &Dir, copy: &FileCopy, blobs: &[Arc<Path>]) -> io::Result<File> {
         let blob = stored_blob::open_any(blobs, &copy.content)?;
         check_free_space(&self.root.path.join(&copy.path.owner), blob.size_bytes(), self.options.keep_free_bytes)?;
-        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let file = File::from(openat(dir, ".", flags, Mode::from_raw_mode(0o666))?);
+        let file = os::create_unnamed(dir, Path::new("."), Mode::from_raw_mode(0o666))?;
         copy_verified(&blob, &file, &copy.content, blobs).map(|()| file)
     }
 }
