@@ -422,26 +422,58 @@ mod tests {
         assert_eq!(file(&run), 10);
     }
 
+    /// A file that peer 0 publishes to ten peers, right after some faults.
+    struct Delivery {
+        run: Simulation,
+        model: Model,
+    }
+
+    impl Delivery {
+        const START: Duration = Duration::from_secs(11);
+
+        fn after(faults: &[ManualAction]) -> Self {
+            let mut run = Simulation::new(SimulationParams { peers: 10, ..SimulationParams::default() });
+            run.advance(Self::START, &|| true);
+            for fault in faults {
+                run.act(*fault);
+            }
+            run.act(ManualAction::Publish(Some(peer_id(0))));
+            Self { run, model: Model::default() }
+        }
+
+        /// Returns the peers that lack the file `ms` after its publication, and the state of peer 3.
+        fn lacks(&mut self, ms: u64) -> (Vec<usize>, PeerState) {
+            self.run.advance(Self::START + Duration::from_millis(ms), &|| true);
+            self.run.tell(&mut self.model, true);
+
+            let overview = self.model.overview().unwrap();
+            let holders = &overview.files[&self.run.published().unwrap()].holders;
+            let lacking = (0..10).filter(|host| !holders.contains_key(&peer_id(*host))).collect();
+            (lacking, overview.peers[&peer_id(3)].state)
+        }
+    }
+
     #[test]
-    fn paused_and_slow_peers_receive_updates_later() {
-        let mut run = Simulation::new(SimulationParams { peers: 10, ..SimulationParams::default() });
-        run.advance(11 * SECOND, &|| true);
-        run.act(ManualAction::Freeze(peer_id(3)));
-        run.act(ManualAction::Slow(peer_id(4)));
-        run.act(ManualAction::Publish(Some(peer_id(0))));
-        let file = format!("file-{}", FIRST_MANUAL_FILE + 2).parse().unwrap();
-        let mut model = Model::default();
-        let mut lacks = |run: &mut Simulation, ms: u64| {
-            run.advance(11 * SECOND + Duration::from_millis(ms), &|| true);
-            run.tell(&mut model, true);
-            let (overview, holders) = (model.overview().unwrap(), &model.overview().unwrap().files[&file].holders);
-            let lack = (0..10).filter(|host| !holders.contains_key(&peer_id(*host))).collect::<Vec<_>>();
-            (lack, overview.peers[&peer_id(3)].state)
-        };
-        assert_eq!(lacks(&mut run, 450), (vec![3, 4], PeerState::Frozen));
-        assert_eq!(lacks(&mut run, 1200), (vec![3], PeerState::Frozen));
-        run.act(ManualAction::Heal);
-        assert_eq!(lacks(&mut run, 1300), (vec![], PeerState::Up));
+    fn slow_peer_receives_an_update_later() {
+        let mut delivery = Delivery::after(&[ManualAction::Slow(peer_id(4))]);
+        assert_eq!(delivery.lacks(450), (vec![4], PeerState::Up));
+        assert_eq!(delivery.lacks(1200), (vec![], PeerState::Up));
+    }
+
+    #[test]
+    fn paused_peer_receives_an_update_once_it_resumes() {
+        let mut delivery = Delivery::after(&[ManualAction::Freeze(peer_id(3))]);
+        assert_eq!(delivery.lacks(1200), (vec![3], PeerState::Frozen));
+        delivery.run.act(ManualAction::Heal);
+        assert_eq!(delivery.lacks(1300), (vec![], PeerState::Up));
+    }
+
+    /// Peer 4 is below peer 3 in the broadcast tree. So an announcement and a graft must cross its slow link before the update.
+    #[test]
+    fn slow_peer_repairs_the_tree_around_a_paused_one() {
+        let mut delivery = Delivery::after(&[ManualAction::Freeze(peer_id(3)), ManualAction::Slow(peer_id(4))]);
+        assert_eq!(delivery.lacks(450), (vec![3, 4], PeerState::Frozen));
+        assert_eq!(delivery.lacks(1200 + 2 * u64::from(SLOW_MS)), (vec![3], PeerState::Frozen));
     }
 
     #[test]

@@ -5,3 +5,4 @@ mod deliveries;
 mod rejections;
 mod reports;
 mod roster;
+mod separation;

@@ -86,6 +86,11 @@ impl Handshake {
 
     /// Sends `Hello` on a new link.
     pub fn introduce_myself(&self, link: LinkId, rt: &mut Runtime) {
+        self.send_hello(link, Vec::new(), rt);
+    }
+
+    /// Sends `Hello`, with the features that name the node's `fleet`.
+    pub(super) fn send_hello(&self, link: LinkId, fleet: Vec<Feature>, rt: &mut Runtime) {
         let Some((remote, dialled)) = rt.links.get(link).map(|link| (link.remote, link.dialled)) else { return };
         let Dialled { addr, purpose } = dialled.unwrap_or(Dialled { addr: remote, purpose: Purpose::Answer });
         let hello = Hello {
@@ -96,7 +101,7 @@ impl Handshake {
             listen: Some(rt.me.listen),
             purpose,
             presence: Some(Presence { life: rt.life, sees: addr }),
-            features: features(rt, self.offers_signatures),
+            features: [features(rt, self.offers_signatures), fleet].concat(),
         };
         rt.send(vec![link], PeerMessage::Hello(hello));
     }

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::gossip::address_scope;
+use crate::gossip::affiliation::Affiliation;
 use crate::gossip::anti_entropy::{AntiEntropy, Sets};
 use crate::gossip::broadcast_cache::Pushed;
 use crate::gossip::catalogue::Catalogue;
@@ -31,6 +32,7 @@ use crate::wire::peer::{Payload, PeerMessage};
 
 mod catch_up;
 mod dissemination;
+mod fleets;
 mod legacy_input;
 mod link_setup;
 mod link_teardown;
@@ -44,6 +46,9 @@ const MAX_OUTPUTS: usize = 16_384;
 pub struct Node {
     rt: Runtime,
     handshake: Handshake,
+    /// `None` in a cluster, whose certificates keep other fleets out.
+    affiliation: Option<Affiliation>,
+    refused_fleet: Option<SocketAddr>,
     membership: Membership,
     liveness: Liveness,
     tree: Tree,
@@ -75,6 +80,8 @@ impl Node {
             census: Census::new(config.census),
             claim: RecordClaim::new(rt.life.started),
             accepts_legacy_peers: config.original,
+            affiliation: None,
+            refused_fleet: None,
             older_duplicate: None,
             stats: Stats::default(),
             wake_at: now,

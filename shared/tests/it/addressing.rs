@@ -2,6 +2,7 @@
 //! the real codec on a simulated network.
 
 mod census;
+mod fleets;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

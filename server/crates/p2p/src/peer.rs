@@ -215,7 +215,19 @@ pub async fn spawn_reporting(
     listener: TcpListener,
     config: PeerConfig,
     status: StatusConfig,
+    observers: Observers,
+    tasks: &Tasks,
+) -> Result<PeerHandle, PeerError> {
+    spawn_recalling(listener, config, status, observers, &[], tasks).await
+}
+
+/// Like [`spawn_reporting`], and adds `recalled` to the addresses that the peer has saved.
+pub(crate) async fn spawn_recalling(
+    listener: TcpListener,
+    config: PeerConfig,
+    status: StatusConfig,
     mut observers: Observers,
+    recalled: &[SocketAddr],
     tasks: &Tasks,
 ) -> Result<PeerHandle, PeerError> {
     let bound = listener.local_addr().map_err(PeerError::Listen)?;
@@ -229,7 +241,8 @@ pub async fn spawn_reporting(
         None if config.new_identity => Identity::New,
         None => Identity::Kept,
     };
-    let (persisted, signatures) = state::load_signed(config.data_dir.as_deref(), identity, &tasks).await?;
+    let (mut persisted, signatures) = state::load_signed(config.data_dir.as_deref(), identity, &tasks).await?;
+    persisted.known.extend(recalled);
     if let Some((quarantined, error)) = &persisted.set_aside {
         observers.state_was_damaged(quarantined, error);
     }

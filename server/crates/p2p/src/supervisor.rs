@@ -140,6 +140,7 @@ enum Command {
     Describe(PeerId, Reply<Option<oneshot::Receiver<PeerSaysOut>>>),
     /// Returns the origin peer's command queue.
     Origin(Reply<Option<mpsc::Sender<peer::actor::Command>>>),
+    Recall(Vec<SocketAddr>, Reply<()>),
     Close(Reply<()>),
 }
 
@@ -190,6 +191,7 @@ impl Supervisor {
             running,
             origin_at,
             next_port,
+            recalled: Vec::new(),
             interner,
             shared_blobs: shared_blobs.clone(),
         };
@@ -233,6 +235,12 @@ impl Supervisor {
     /// Watches the origin peer's address. `None` while it is not running or advertises a wildcard address.
     pub fn content_at(&self) -> watch::Receiver<Option<SocketAddr>> {
         self.content_at.clone()
+    }
+
+    /// Makes the peers that start from now on dial `addrs`. Unlike seeds, these never lead them into another fleet.
+    #[doc(hidden)] // internal
+    pub async fn recall(&self, addrs: Vec<SocketAddr>) -> Result<(), SupervisorError> {
+        self.request(|reply| Command::Recall(addrs, reply)).await
     }
 
     /// Starts another local peer, which joins through a running one.
@@ -330,6 +338,8 @@ struct Actor {
     running: watch::Sender<Vec<HostPort>>,
     origin_at: watch::Sender<Option<SocketAddr>>,
     next_port: u16,
+    /// See [`Supervisor::recall`].
+    recalled: Vec<SocketAddr>,
     interner: Interner,
     shared_blobs: SharedBlobs,
     workload: Arc<OnceLock<Arc<dyn Workload>>>,
@@ -358,6 +368,10 @@ impl Actor {
                 Command::Rejoin(peer, reply) => drop(reply.send(self.rejoin(peer).await)),
                 Command::Describe(peer, reply) => drop(reply.send(Ok(self.describe(peer)))),
                 Command::Origin(reply) => drop(reply.send(Ok(self.origin.as_ref().map(|(_, peer)| peer.commands())))),
+                Command::Recall(addrs, reply) => {
+                    self.recalled = addrs;
+                    drop(reply.send(Ok(())));
+                }
                 Command::Close(reply) => {
                     self.close().await;
                     drop(reply.send(Ok(())));
@@ -442,7 +456,7 @@ impl Actor {
         };
         let observers = self.observers(Arc::new(OriginEventPublisher(self.publisher.clone(), store)));
         let status = StatusConfig { fleet: Some(self.fleet.clone()), ..StatusConfig::default() };
-        let started = peer::spawn_reporting(listener, config, status, observers, &self.tasks).await;
+        let started = peer::spawn_recalling(listener, config, status, observers, &self.recalled, &self.tasks).await;
         if started.is_err() {
             self.next_port = first;
         }
@@ -509,7 +523,7 @@ impl Actor {
             transfer.rules.follow = deployer.selection();
             observers = observers.and(deployer);
         }
-        let handle = peer::spawn_reporting(listener, config, status, observers, &self.tasks).await?;
+        let handle = peer::spawn_recalling(listener, config, status, observers, &self.recalled, &self.tasks).await?;
         guard.disarm();
         let id = handle.id();
         self.peers.retain(|_, slot| slot.number != number);

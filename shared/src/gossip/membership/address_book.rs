@@ -97,6 +97,12 @@ impl AddressBook {
         self.known.get(addr).is_some_and(|contact| contact.is_seed)
     }
 
+    /// Returns each seed, with the time from which it may be dialled if it is idle.
+    pub(super) fn seeds(&self) -> impl Iterator<Item = (SocketAddr, Option<Instant>)> {
+        let seeds = self.known.iter().filter(|(_, contact)| contact.is_seed);
+        seeds.map(|(addr, contact)| (*addr, (contact.state == DialState::Idle).then_some(contact.not_before)))
+    }
+
     pub fn is_empty(&self) -> bool {
         self.known.is_empty()
     }

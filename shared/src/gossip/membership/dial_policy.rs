@@ -55,6 +55,15 @@ impl Contacts {
         self.book.is_empty() && self.seed_hosts.is_empty()
     }
 
+    pub(crate) fn has_seeds(&self) -> bool {
+        !self.seed_hosts.is_empty() || self.book.seeds().next().is_some()
+    }
+
+    /// Whether the operator has configured `addr`, or a host name that last led to it.
+    pub(crate) fn is_seed(&self, addr: &SocketAddr) -> bool {
+        self.book.is_named(addr) || self.seed_hosts.that_led_to(addr).is_some()
+    }
+
     /// Adds addresses to the passive view, skipping those of legacy peers.
     pub fn learn(&mut self, addrs: Vec<SocketAddr>, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         for addr in addrs {
@@ -113,9 +122,12 @@ impl Contacts {
     /// Dials peers until neighbours and pending dials reach the target size of the active view.
     pub fn seek(&mut self, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         let now = rt.now;
-        // An isolated node rejoins through one contact at a time.
-        let (purpose, wanted) =
-            if rt.links.active() == 0 { (Purpose::Join, 1) } else { (Purpose::Neighbour, self.config.active) };
+        let is_isolated = rt.links.active() == 0;
+        let purpose = if is_isolated { Purpose::Join } else { Purpose::Neighbour };
+        // An isolated node dials all its seeds, and beside them one other address at a time. Either kind may be silent, as the
+        // addresses of deleted machines are, and must not delay the other.
+        let wanted = if is_isolated { self.dial_seeds(legacy_peers, rt) + 1 } else { self.config.active };
+
         let mut active_or_pending = self.under_way(rt);
         while active_or_pending < wanted && !rt.leaving {
             if let Some(addr) = self.book.pick(AddressPool::Passive, now, &mut rt.rng) {
@@ -137,6 +149,37 @@ impl Contacts {
             _ => now + self.config.seek.longest,
         };
         rt.deadlines.set(Deadline::Seek, again_at);
+        self.hasten_seeds(rt);
+    }
+
+    /// Joins through every seed whose backoff has expired. Returns the number of seeds that are being dialled.
+    fn dial_seeds(&mut self, legacy_peers: &LegacyPeers, rt: &mut Runtime) -> usize {
+        if rt.leaving {
+            return 0;
+        }
+
+        let due: Vec<_> = self.book.seeds().filter(|(_, due)| due.is_some_and(|due| due <= rt.now)).collect();
+        for (addr, _) in due {
+            self.dial(addr, Purpose::Join, legacy_peers, rt);
+        }
+        while let Some(name) = self.seed_hosts.pick(rt.now, |addr| self.is_in_use(addr, legacy_peers)) {
+            self.dial_name(name, Purpose::Join, rt);
+        }
+
+        let joining = self.book.seeds().filter(|(addr, _)| self.book.purpose(addr) == Some(Purpose::Join));
+        joining.count() + self.seed_hosts.seeking()
+    }
+
+    /// However often other addresses refuse an isolated node, its seeds are dialled as soon as their own backoff allows.
+    fn hasten_seeds(&self, rt: &mut Runtime) {
+        if rt.links.active() > 0 {
+            return;
+        }
+
+        let names = self.seed_hosts.next_due(|addr| self.book.is_in_use(addr));
+        if let Some(due) = self.book.seeds().filter_map(|(_, due)| due).chain(names).min() {
+            rt.deadlines.hasten(Deadline::Seek, due.max(rt.now + self.config.seek.first));
+        }
     }
 
     /// Returns the number of neighbours plus pending neighbour requests.
@@ -177,6 +220,7 @@ impl Contacts {
         self.failed = self.failed.saturating_add(1);
         let delay = self.config.seek.delay(self.failed, &mut rt.rng) / 4;
         rt.deadlines.set(Deadline::Seek, rt.now + delay);
+        self.hasten_seeds(rt);
     }
 
     /// Tries the next candidate neighbour immediately after a dial reached a legacy peer.
@@ -244,6 +288,7 @@ impl Contacts {
         rt.event(NodeEvent::Unreached { place: name.0.to_string(), reason, is_named: true });
         self.seed_hosts.failed(name);
         self.seek_soon(rt);
+        self.hasten_seeds(rt);
     }
 
     fn is_in_use(&self, addr: &SocketAddr, legacy_peers: &LegacyPeers) -> bool {
@@ -255,7 +300,7 @@ impl Contacts {
     pub fn not_taken(&self, addr: Option<SocketAddr>, reason: &Reason, rt: &mut Runtime) {
         let Some(addr) = addr.filter(|_| !reason.is_no_fault() && !rt.leaving) else { return };
         let name = self.seed_hosts.that_led_to(&addr);
-        let is_named = name.is_some() || self.book.is_named(&addr);
+        let is_named = self.is_seed(&addr);
         if !is_named && rt.links.active() > 0 {
             return;
         }
@@ -389,6 +434,41 @@ mod tests {
         let mut some = contacts(&[50, 51, 52], &mut rt);
         some.seek(&legacy_peers(), &mut rt);
         assert_eq!(dials(&mut rt), Views::default().active - 3);
+    }
+
+    #[test]
+    fn seeds_are_dialled_together_while_a_remembered_address_is_silent() {
+        let mut rt = Runtime::with_neighbours(0);
+        let mut contacts = contacts(&[50, 51, 52], &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
+        let Some(Output::Dial { addr: silent }) = rt.poll_output() else { panic!("expected a dial") };
+
+        let name = HostName("seed:1".into());
+        contacts.named(addr(60), &mut rt);
+        contacts.named(addr(61), &mut rt);
+        contacts.host_named(name.clone(), &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
+        let seeds = [Output::Dial { addr: addr(60) }, Output::Dial { addr: addr(61) }, Output::DialName { name }];
+        assert_eq!(rt.outputs(), seeds);
+
+        contacts.dial_failed(silent, &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
+        assert_eq!(dials(&mut rt), 1, "silent seeds must not delay the remembered addresses either");
+    }
+
+    #[test]
+    fn refusals_elsewhere_do_not_delay_the_retry_of_a_seed() {
+        let mut rt = Runtime::with_neighbours(0);
+        let mut contacts = contacts(&[], &mut rt);
+        contacts.named(addr(60), &mut rt);
+        contacts.seek(&legacy_peers(), &mut rt);
+        contacts.dial_failed(addr(60), &mut rt);
+        for _ in 0..20 {
+            contacts.seek_later(&mut rt);
+        }
+
+        rt.pass(Views::default().redial_lost.first);
+        assert!(rt.deadlines.is_due(Deadline::Seek, rt.now));
     }
 
     #[test]

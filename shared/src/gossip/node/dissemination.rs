@@ -18,6 +18,7 @@ use crate::time::Instant;
 use crate::wire::broadcast::MessageId;
 use crate::wire::census::Record;
 use crate::wire::peer::{Key, MAX_RECORD_NEIGHBOURS, Payload, PeerMessage, Prefix, Set};
+use crate::wire::status::SERVER_SUFFIX;
 
 /// Smaller batches of messages gain too little from prefetching.
 const MIN_PREFETCH_MESSAGES: usize = 8;
@@ -58,6 +59,9 @@ impl Node {
         let outcome = self.updates.merge(incoming, via, &mut self.rt);
         if outcome == UpdateOutcome::Applied {
             self.legacy_peers.changed(&incoming.update.file, incoming.update.version);
+            if let Some(affiliation) = &mut self.affiliation {
+                affiliation.note_update(incoming.update);
+            }
         }
         outcome
     }
@@ -217,6 +221,11 @@ impl Node {
         let credible = !self.updates.is_future(record.started, &self.rt);
         let is_new = self.census.is_on() && credible && self.census.merge(record.clone(), self.rt.now);
         if is_new {
+            if let Some(affiliation) = &mut self.affiliation
+                && record.version.ends_with(SERVER_SUFFIX)
+            {
+                affiliation.note_server(record.peer);
+            }
             self.rt.event(NodeEvent::Recorded { record: record.clone() });
         }
         is_new

@@ -31,7 +31,8 @@ impl Node {
         if at_limit && dialled.is_none() {
             return self.refuse(id, Reason::TooManyLinks);
         }
-        self.handshake.introduce_myself(id, &mut self.rt);
+        let fleet = self.affiliation.as_ref().map(|it| it.features(self.introduction(id)));
+        self.handshake.send_hello(id, fleet.unwrap_or_default(), &mut self.rt);
     }
 
     /// Registers an outbound connection to a presumed legacy peer, which must send the first line.
@@ -84,7 +85,7 @@ impl Node {
             Some(HelloSender::Unfit(reason)) => self.refuse(id, reason),
             Some(HelloSender::Client) => self.rt.links.identify(id, Role::Client),
             Some(HelloSender::Myself { who, addr }) => self.on_own_id(id, who, addr),
-            Some(HelloSender::Peer(sender)) => self.on_peer_hello(id, sender),
+            Some(HelloSender::Peer(sender)) => self.on_peer_hello(id, hello, sender),
         }
     }
 
@@ -117,8 +118,12 @@ impl Node {
     }
 
     /// Handles another peer's `Hello`: resolves duplicate identities and links, then proceeds to admission.
-    fn on_peer_hello(&mut self, id: LinkId, sender: RemotePeer) {
+    fn on_peer_hello(&mut self, id: LinkId, hello: &Hello, sender: RemotePeer) {
         let RemotePeer { peer, addr, purpose, .. } = sender;
+        if !self.check_fleet(id, hello, addr) {
+            return;
+        }
+
         if self.legacy_peers.forget(&addr) {
             self.membership.contacts.pin(addr, &mut self.rt);
         }

@@ -20,6 +20,10 @@ pub enum ConditionCode {
     ConfigInvalid,
     /// The latest request to a receiver of notifications has failed.
     NotificationsFailing,
+    /// The peer has recently refused a link to a peer of another fleet.
+    OtherFleet,
+    /// Two servers publish a deployed name.
+    NameConflict,
 }
 
 impl ConditionCode {
@@ -32,6 +36,8 @@ impl ConditionCode {
             Self::Linked,
             Self::ConfigInvalid,
             Self::NotificationsFailing,
+            Self::OtherFleet,
+            Self::NameConflict,
         ];
         Condition::ALL.into_iter().map(Self::Streamed).chain(later)
     }
@@ -47,6 +53,8 @@ impl ConditionCode {
             Self::Linked => "deployment_linked",
             Self::ConfigInvalid => "deployment_config_invalid",
             Self::NotificationsFailing => "notifications_failing",
+            Self::OtherFleet => "other_fleet",
+            Self::NameConflict => "deployment_name_conflict",
         }
     }
 

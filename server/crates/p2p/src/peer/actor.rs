@@ -166,7 +166,8 @@ impl Actor {
         let gossip = Config { cluster: config.cluster.name().clone(), ..config.gossip.clone() };
         let original = gossip.original && !me.uses_tls();
         let node = Node::new(identity, gossip, persisted.catalogue, getrandom::u64()?, Instant::START);
-        let node = if me.uses_tls() { node.with_signatures(signatures) } else { node };
+        let host = fleet.as_ref().map(Fleet::server);
+        let node = if me.uses_tls() { node.with_signatures(signatures) } else { node.with_affiliation(host) };
         let node = if config.transfer.is_some() { node.with_prompt_record() } else { node };
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (open, drained) = mpsc::channel(1);
@@ -418,6 +419,9 @@ impl Actor {
             ConnEvent::Received { link, decoded } => {
                 let count = decoded.count();
                 self.feed(decoded.on(link));
+                if let Some(addr) = self.node.take_refused_fleet() {
+                    self.observers.refused_fleet(addr);
+                }
                 return count;
             }
             ConnEvent::Drained { link } => self.feed(Input::Drained { link }),

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::event_mapping::{self, EventMapper};
 use shared::gossip::io::NodeEvent;
+use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PeerState};
@@ -160,6 +161,10 @@ impl Observer for OriginEventPublisher {
 
     fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
         self.0.state_was_damaged(quarantined, cause);
+    }
+
+    fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {
+        self.1.note_signatures_required();
     }
 
     fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {

@@ -80,6 +80,9 @@ pub trait Observer: Debug + Send + Sync {
     /// wants. Internal.
     #[doc(hidden)]
     fn selected(&self, _follow: &Follow, _entries: &[(Arc<FileUpdate>, Option<Signature>)]) {}
+    /// Called after the peer has refused a link, because the peer at `addr` belongs to another fleet. Internal.
+    #[doc(hidden)]
+    fn refused_fleet(&self, _addr: SocketAddr) {}
     /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
     fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}
     /// Called with the signature of a catalogue entry, after the entry itself was reported. A signature loaded at
@@ -150,6 +153,10 @@ impl Observer for Observers {
 
     fn selected(&self, follow: &Follow, entries: &[(Arc<FileUpdate>, Option<Signature>)]) {
         self.0.iter().for_each(|observer| observer.selected(follow, entries));
+    }
+
+    fn refused_fleet(&self, addr: SocketAddr) {
+        self.0.iter().for_each(|observer| observer.refused_fleet(addr));
     }
 
     fn trust_changed(&self, verifier: &Arc<dyn Verifier>) {

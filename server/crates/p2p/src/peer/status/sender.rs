@@ -41,6 +41,7 @@ pub(super) struct Sender {
 
 /// The connection to a server.
 struct Channel {
+    server: PeerId,
     route: Route,
     sent: Sent,
 }
@@ -155,7 +156,7 @@ impl Channel {
                 | ToMachine::Hold(_)
                 | ToMachine::Policy(..)
                 | ToMachine::Unsettled(..)) => {
-                    tracker.deployer().inspect(|deployer| deployer.obey(request));
+                    tracker.deployer().inspect(|deployer| deployer.obey(self.server, request));
                 }
                 ToMachine::Uploads(uploads) => {
                     if let Route::Remote(_, Some(source)) = &mut self.route {
@@ -170,6 +171,7 @@ impl Channel {
 impl Sender {
     /// Joins the roster of this process immediately, and returns a future that reports to it until the peer leaves.
     pub(super) fn report_locally(mut self, fleet: Fleet) -> impl Future<Output = ()> {
+        let server = fleet.server();
         let connect = move |sender: &Self| {
             let mut hello = sender.hello(None);
             hello.info.addr = wildcard_to_loopback(hello.info.addr);
@@ -178,7 +180,7 @@ impl Sender {
         let mut connection = connect(&self);
         async move {
             while let Some((session, digests, requests)) = connection {
-                let channel = Channel { route: Route::Local(session, None, requests), sent: Sent::default() };
+                let channel = Channel { server, route: Route::Local(session, None, requests), sent: Sent::default() };
                 // After an error, as after standby or an injected pause, the peer reconnects.
                 drop(Box::pin(self.stream(channel, digests)).await);
                 connection = if self.wait_until_running().await { connect(&self) } else { None };
@@ -200,7 +202,7 @@ impl Sender {
         let connected =
             |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
         let source = self.downloads.clone().map(connected);
-        let mut channel = Channel { route: Route::Remote(link, source), sent };
+        let mut channel = Channel { server, route: Route::Remote(link, source), sent };
         let digests =
             timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();

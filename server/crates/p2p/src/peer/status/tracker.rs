@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::transfer_policy::Follow;
@@ -44,6 +45,8 @@ use crate::transfer::zoning::Zoning;
 const MAX_SERVERS: usize = 16;
 /// Maximum number of files read under the lock at once, so that the peer never waits long for it.
 const READ_BATCH: usize = 1024;
+/// How long a refused link to another fleet is reported. Long enough for an operator to notice it.
+const OTHER_FLEET_DURATION: Duration = Duration::from_mins(10);
 
 #[derive(Debug)]
 pub(crate) struct Tracker {
@@ -94,6 +97,8 @@ struct State {
     received: Option<(PeerId, Option<u16>)>,
     neighbours: BTreeMap<PeerId, SocketAddr>,
     conditions: BTreeMap<Condition, String>,
+    /// When the peer last refused another fleet, and the message about that.
+    other_fleet: Option<(Instant, String)>,
     rejections: Option<Rejections>,
     deployments: Arc<Summary>,
     /// The confidential files, each with the reason if the machine may not read it.
@@ -354,6 +359,8 @@ impl Tracker {
 impl State {
     fn conditions(&self) -> impl Iterator<Item = (ConditionCode, &String)> {
         let own = self.conditions.iter().map(|(condition, detail)| ((*condition).into(), detail));
+        let other_fleet = self.other_fleet.iter().filter(|(at, _)| at.elapsed() < OTHER_FLEET_DURATION);
+        let own = own.chain(other_fleet.map(|(_, detail)| (ConditionCode::OtherFleet, detail)));
         own.chain(self.deployments.conditions.iter().map(|(condition, detail)| (*condition, detail)))
     }
 
@@ -523,6 +530,15 @@ impl Observer for Tracker {
             _ => {}
         }
         self.notify(condition);
+    }
+
+    fn refused_fleet(&self, addr: SocketAddr) {
+        let detail = format!(
+            "refused the peer at {addr}, which belongs to another fleet; an address has probably passed from one fleet to the \
+             other"
+        );
+        self.state.lock().other_fleet = Some((Instant::now(), detail));
+        self.notify(None);
     }
 
     fn stopped(&self, _at: PeerEndpoint, state: PeerState, _stats: &Stats) {
