@@ -5,6 +5,7 @@ mod commands;
 pub(crate) mod commits;
 mod deltas;
 mod owners;
+mod patches;
 mod pull;
 mod restore;
 mod retries;

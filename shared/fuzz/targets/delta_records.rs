@@ -15,7 +15,7 @@ fuzz_target!(|body: &[u8]| {
         assert!(announced <= MAX_MANIFEST_BYTES);
         let Ok(record) = decoder.decode(&mut byte) else { return };
         match &record {
-            Some(DeltaRecord::Compressed(frame)) => {
+            Some(DeltaRecord::Compressed(frame) | DeltaRecord::Patch(frame)) => {
                 assert_eq!(frame.len(), announced);
                 assert!(announced <= MAX_COMPRESSED_BYTES);
             }

@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use shared::content::manifest::Manifest;
+use shared::content::moved::{MAX_MOVED_BYTES, Moved};
 use shared::content::patch::Base;
 use shared::content::scanner::Scanner;
 use shared::ids::{ChunkHash, ContentHash};
@@ -34,6 +35,10 @@ fuzz_target!(|data: &[u8]| {
                 || base.offset + u64::from(base.len_bytes) <= manifest.size_bytes()
         );
     }
+    if let Some((moved, rest)) = Moved::split(data).filter(|(_, rest)| rest.len() < data.len()) {
+        assert!(moved.len_bytes() <= MAX_MOVED_BYTES);
+        assert_eq!([&moved.encode(), rest].concat(), data);
+    }
     let base = &old[..4096];
     let patched = compression::apply_patch(data, base, CHUNK_BYTES);
     assert!(patched.as_ref().is_none_or(|chunk| chunk.len() <= CHUNK_BYTES as usize));
@@ -42,7 +47,7 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(patched, Some(plain));
     }
     let chunk = [base, data].concat();
-    if let Some((patch, _)) = compression::Compression::default().attempt(&chunk, || Some(base.to_vec())) {
+    if let Some(patch) = compression::make_patch(&chunk, base) {
         assert_eq!(compression::apply_patch(&patch, base, chunk.len() as u32), Some(chunk));
     }
 });

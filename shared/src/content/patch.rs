@@ -24,6 +24,8 @@ pub struct Base {
     /// Covers the hashes of the chunks in the range, which only a reader of the blob knows. It holds for only one range and
     /// patched chunk, so a source cannot use it to probe the blob.
     proof: [u8; 16],
+    /// Likewise covers all chunks of the blob, and so allows a patch to use [moved ranges](crate::content::moved).
+    blob_proof: Option<[u8; 16]>,
 }
 
 impl Base {
@@ -41,7 +43,24 @@ impl Base {
 
     /// Returns whether this is a range of the blob that `manifest` describes, from a requester that knows its chunks.
     pub fn is_within(&self, manifest: &Manifest, patched: ChunkHash) -> bool {
-        Self::within(manifest, patched, self.offset, self.len_bytes) == Some(*self)
+        Self::within(manifest, patched, self.offset, self.len_bytes) == Some(self.without_moves())
+    }
+
+    /// Allows the patch of the chunk `patched` to use the rest of `old` too.
+    #[must_use]
+    pub fn with_moves(self, old: &Manifest, patched: ChunkHash) -> Self {
+        let hash = old.root().map(|root| blake3::keyed_hash(&patched.0, &root));
+        Self { blob_proof: hash.and_then(|hash| hash.as_bytes().first_chunk().copied()), ..self }
+    }
+
+    #[must_use]
+    pub fn without_moves(self) -> Self {
+        Self { blob_proof: None, ..self }
+    }
+
+    /// Returns whether the requester knows all chunks of the blob that `manifest` describes.
+    pub fn allows_moves(&self, manifest: &Manifest, patched: ChunkHash) -> bool {
+        self.blob_proof.is_some() && self.with_moves(manifest, patched) == *self
     }
 
     /// The hash of a single chunk is that of its blob, and would prove nothing.
@@ -60,23 +79,28 @@ impl Base {
             offset,
             len_bytes,
             proof: *hasher.finalize().as_bytes().first_chunk()?,
+            blob_proof: None,
         })
     }
 
-    /// The 60 bytes cannot be mistaken for leaf checksums, whose length is a multiple of 16.
+    /// The 60 or 76 bytes cannot be mistaken for leaf checksums, whose length is a multiple of 16.
     pub fn encode(&self) -> Vec<u8> {
-        [&self.content.0[..], &self.offset.to_be_bytes(), &self.len_bytes.to_be_bytes(), &self.proof].concat()
+        let blob_proof = self.blob_proof.as_slice().as_flattened();
+        [&self.content.0[..], &self.offset.to_be_bytes(), &self.len_bytes.to_be_bytes(), &self.proof, blob_proof]
+            .concat()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (content, bytes) = bytes.split_first_chunk()?;
         let (offset, bytes) = bytes.split_first_chunk()?;
-        let (len_bytes, proof) = bytes.split_first_chunk()?;
+        let (len_bytes, bytes) = bytes.split_first_chunk()?;
+        let (proof, rest) = bytes.split_first_chunk()?;
         Some(Self {
             content: ContentHash(*content),
             offset: u64::from_be_bytes(*offset),
             len_bytes: u32::from_be_bytes(*len_bytes),
-            proof: proof.try_into().ok()?,
+            proof: *proof,
+            blob_proof: if rest.is_empty() { None } else { Some(rest.try_into().ok()?) },
         })
     }
 }

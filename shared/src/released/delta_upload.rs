@@ -1,7 +1,7 @@
 //! The four delta records of release 0.2.0.
 
 use crate::ids::{ChunkHash, ContentHash};
-use crate::wire::delta_upload::{COMPRESSED, Decoder, DeltaRecord, END_OF_CHUNKS, MANIFEST, Malformed};
+use crate::wire::delta_upload::{COMPRESSED, Decoder, DeltaRecord, END_OF_CHUNKS, MANIFEST, Malformed, PATCH};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Record<'a> {
@@ -40,6 +40,7 @@ impl Decoder {
             Ok(Some(DeltaRecord::Compressed(_))) | Err(Malformed::Length(_)) => Err(UnknownRecord(COMPRESSED)),
             Ok(Some(DeltaRecord::EndOfChunks(_))) => Err(UnknownRecord(END_OF_CHUNKS)),
             Ok(Some(DeltaRecord::Manifest(_))) | Err(Malformed::ManifestLength(_)) => Err(UnknownRecord(MANIFEST)),
+            Ok(Some(DeltaRecord::Patch(_))) | Err(Malformed::PatchLength(_)) => Err(UnknownRecord(PATCH)),
             Err(Malformed::Tag(tag)) => Err(UnknownRecord(tag)),
         }
     }

@@ -52,6 +52,9 @@ pub const SENDS_PATCHES: u32 = 4;
 /// A bit of [`ContentMessage::Features`]: if both sides set it, the window is [`LARGE_WINDOW_BYTES`]. Internal.
 #[doc(hidden)]
 pub const HAS_LARGE_WINDOW: u32 = 8;
+/// A bit of [`ContentMessage::Features`]: the sender understands a base that allows moved ranges. Internal.
+#[doc(hidden)]
+pub const SENDS_MOVED_RANGES: u32 = 16;
 /// Fills a link of 1 Gbit/s with a round trip of 200 ms. Internal.
 #[doc(hidden)]
 pub const LARGE_WINDOW_BYTES: u64 = 32 << 20;

@@ -1,6 +1,6 @@
 //! The body of a delta upload: a series of records that refer to chunks the server already has.
 //!
-//! Each record is a tag byte and one big-endian field. Only literals and the manifest are followed by data.
+//! Each record is a tag byte and one big-endian field. Only literals, patches and the manifest are followed by data.
 
 use crate::ids::{ChunkHash, ContentHash};
 
@@ -13,6 +13,7 @@ const KNOWN: u8 = 3;
 pub(crate) const COMPRESSED: u8 = 4;
 pub(crate) const END_OF_CHUNKS: u8 = 5;
 pub(crate) const MANIFEST: u8 = 6;
+pub(crate) const PATCH: u8 = 7;
 
 /// The header with which a server's list of chunks says that it accepts compressed literals and
 /// [`DeltaRecord::EndOfChunks`]. Internal.
@@ -21,10 +22,13 @@ pub const EXTENDED_HEADER: &str = "x-delta-extended";
 /// The header with which that list says that machines would prefetch an upload that has a [`DeltaRecord::Manifest`].
 #[doc(hidden)] // internal
 pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
+/// The header with which an ordered list counts the chunks of the latest version, and allows [`DeltaRecord::Patch`].
+#[doc(hidden)] // internal
+pub const BASE_CHUNKS_HEADER: &str = "x-delta-base-chunks";
 /// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks. Internal.
 #[doc(hidden)]
 pub const MAX_MANIFEST_BYTES: usize = 8 << 20;
-/// Maximum size of a compressed literal, both before and after decompression. Internal.
+/// Maximum size of a compressed literal or patch, both before and after decompression. Internal.
 #[doc(hidden)]
 pub const MAX_COMPRESSED_BYTES: usize = 1 << 20;
 
@@ -47,17 +51,21 @@ pub enum DeltaRecord<'a> {
     EndOfChunks([u8; 32]),
     /// Announces the content's manifest, as [`Manifest::to_bytes`](crate::content::manifest::Manifest::to_bytes) encodes it.
     Manifest(Vec<u8>),
+    /// The next bytes of the content, as a zstd frame with a patch against the latest version.
+    Patch(Vec<u8>),
 }
 
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    #[error("a delta record begins with the byte {0}, but the tags are 0 to {MANIFEST}")]
+    #[error("a delta record begins with the byte {0}, but the tags are 0 to {PATCH}")]
     Tag(u8),
     #[error("a compressed delta record has {0} bytes, but must have 1 to {MAX_COMPRESSED_BYTES}")]
     Length(u64),
     #[error("the manifest in a delta has {0} bytes, but must have 1 to {MAX_MANIFEST_BYTES}")]
     ManifestLength(u64),
+    #[error("a patch in a delta has {0} bytes, but must have 1 to {MAX_COMPRESSED_BYTES}")]
+    PatchLength(u64),
 }
 
 /// Returns the BLAKE3 hash of the concatenated hashes of a blob's chunks. Internal.
@@ -76,7 +84,7 @@ pub struct Decoder {
     /// The part of a tag and its field that has arrived.
     head: Vec<u8>,
     literal_left: u64,
-    /// The tag and length of the compressed literal or manifest that is arriving, and the part that has.
+    /// The tag and length of the compressed literal, patch or manifest that is arriving, and the part that has.
     buffered: Option<(u8, usize, Vec<u8>)>,
 }
 
@@ -90,6 +98,7 @@ impl DeltaRecord<'_> {
             Self::Compressed(data) => encode_data(COMPRESSED, data, out),
             Self::EndOfChunks(digest) => out.extend([END_OF_CHUNKS].into_iter().chain(*digest)),
             Self::Manifest(data) => encode_data(MANIFEST, data, out),
+            Self::Patch(data) => encode_data(PATCH, data, out),
         }
     }
 }
@@ -101,7 +110,7 @@ fn encode_data(tag: u8, data: &[u8], out: &mut Vec<u8>) {
 }
 
 impl Decoder {
-    /// Returns the declared length of the compressed literal or manifest that is arriving, which is kept in memory.
+    /// Returns the declared length of the compressed literal, patch or manifest that is arriving, which is kept in memory.
     #[doc(hidden)] // internal
     pub fn buffering_bytes(&self) -> usize {
         self.buffered.as_ref().map_or(0, |(_, len, _)| *len)
@@ -110,13 +119,17 @@ impl Decoder {
     /// Consumes the next record from `input`. Returns `None` once `input` is used up.
     ///
     /// # Errors
-    /// Fails on an undefined tag, or a compressed literal or manifest beyond its limit.
+    /// Fails on an undefined tag, or a compressed literal, patch or manifest beyond its limit.
     #[doc(hidden)] // internal
     pub fn decode<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<DeltaRecord<'a>>, Malformed> {
         while !input.is_empty() {
             if let Some((tag, len, data)) = &mut self.buffered {
                 data.extend_from_slice(input.split_off(..input.len().min(*len - data.len())).unwrap_or_default());
-                let record = if *tag == MANIFEST { DeltaRecord::Manifest } else { DeltaRecord::Compressed };
+                let record = match *tag {
+                    MANIFEST => DeltaRecord::Manifest,
+                    PATCH => DeltaRecord::Patch,
+                    _ => DeltaRecord::Compressed,
+                };
                 return Ok(self.buffered.take_if(|(_, len, data)| data.len() == *len).map(|(.., data)| record(data)));
             }
             if self.literal_left > 0 {
@@ -132,10 +145,11 @@ impl Decoder {
                     self.literal_left = u64::from_be_bytes(number);
                     None
                 }
-                (COMPRESSED | MANIFEST, Ok(number), _) => {
+                (COMPRESSED | MANIFEST | PATCH, Ok(number), _) => {
                     let declared = u64::from_be_bytes(number);
                     let (limit, error) = match tag {
                         MANIFEST => (MAX_MANIFEST_BYTES, Malformed::ManifestLength(declared)),
+                        PATCH => (MAX_COMPRESSED_BYTES, Malformed::PatchLength(declared)),
                         _ => (MAX_COMPRESSED_BYTES, Malformed::Length(declared)),
                     };
                     let len = usize::try_from(declared).ok().filter(|len| (1..=limit).contains(len));
@@ -145,7 +159,7 @@ impl Decoder {
                 (KNOWN, _, Ok(hash)) => Some(DeltaRecord::Known(ChunkHash(hash))),
                 (END, _, Ok(hash)) => Some(DeltaRecord::End(ContentHash(hash))),
                 (END_OF_CHUNKS, _, Ok(digest)) => Some(DeltaRecord::EndOfChunks(digest)),
-                (END..=MANIFEST, ..) => continue,
+                (END..=PATCH, ..) => continue,
                 _ => return Err(Malformed::Tag(tag)),
             };
             self.head.clear();

@@ -193,6 +193,8 @@ pub struct TopologyOut {
     /// All known peers, local and remote.
     pub peers: Vec<PeerOut>,
     /// Pairs of connected peer IDs, with the smaller ID first.
+    // The schema of a tuple has `"items": false`, which client generators refuse.
+    #[schema(value_type = Vec<Vec<String>>)]
     pub links: Vec<(String, String)>,
 }
 

@@ -1,6 +1,7 @@
 //! Request handlers, one module per resource.
 
 pub mod accounts;
+pub(crate) mod chunks;
 pub(crate) mod commits;
 pub(crate) mod deliveries;
 pub(crate) mod diffs;

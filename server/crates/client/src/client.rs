@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use crate::endpoint::{self, CONNECT_TIMEOUT, Endpoint};
 use crate::error::ClientError;
 
+pub(crate) mod known_chunks;
 pub(crate) mod names;
 pub(crate) mod policies;
 pub mod routes;
@@ -56,8 +57,10 @@ impl Client {
         let route = endpoint.route.clone();
         let proxy = Proxy::custom(move |_server| Some(route.proxy()?.url()));
         let builder = reqwest::Client::builder().no_proxy().proxy(proxy).redirect(Policy::none());
+        let builder = builder.connect_timeout(CONNECT_TIMEOUT);
         // Each request has its own limit. reqwest's default would cut an upload that the server pauses for 30 seconds.
-        let builder = builder.connect_timeout(CONNECT_TIMEOUT).tcp_user_timeout(None);
+        #[cfg(target_os = "linux")]
+        let builder = builder.tcp_user_timeout(None);
         let builder = match trust {
             Some(trust) => builder.tls_backend_preconfigured(ClientConfig::clone(&trust.config())),
             None if endpoint.encrypted => {

@@ -15,6 +15,7 @@ use crate::endpoint::{self, Endpoint};
 
 const MISSING_USER: &str =
     "no user is given, and the server has no accounts: pass --user NAME, or write an existing name as OWNER/NAME";
+const USE_HTTPS: &str = "if the server uses HTTPS, begin its URL with https://";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -74,6 +75,8 @@ impl ClientError {
             |reason| Self::Unauthenticated(format!("the server requires authentication: {reason} (see --token)"));
         let Ok(Problem { kind, title, detail, .. }) = serde_json::from_slice(body) else {
             let message = match (status.as_u16(), location) {
+                // A web server's page for a plain request to its TLS port.
+                (400, _) if String::from_utf8_lossy(body).contains("HTTPS") => format!("{status} ({USE_HTTPS})"),
                 (401, _) => return needs_token(format!("a proxy responded with {status}")),
                 (300..=399, Some(to)) => format!("{status} to {to} (redirects are not followed; check the server URL)"),
                 (502..=504, _) => {
@@ -98,10 +101,18 @@ impl ClientError {
         Self::Rejected { status, kind: kind.map(str::to_owned), message: format!("{title} ({detail})") }
     }
 
+    /// Describes an answer to a plain request that is in another protocol, such as a TLS alert.
+    pub(crate) fn not_http(place: &HostPort) -> Self {
+        Self::InvalidResponse(format!("{place} did not answer in plain HTTP; {USE_HTTPS}, or else check the port"))
+    }
+
     pub(crate) fn from_transport(error: &reqwest::Error, endpoint: &Endpoint) -> Self {
         let place = endpoint.place.clone();
         if error.is_builder() {
             return Self::Build(root_cause(error));
+        }
+        if !endpoint.encrypted && find_cause::<hyper::Error>(error).is_some_and(hyper::Error::is_parse) {
+            return Self::not_http(&place);
         }
         if !error.is_connect() {
             return Self::Interrupted(place, root_cause(error));
@@ -115,9 +126,12 @@ impl ClientError {
     }
 }
 
+fn find_cause<T: Error + 'static>(error: &reqwest::Error) -> Option<&T> {
+    iter::successors(error.source(), |&cause| cause.source()).find_map(|cause| cause.downcast_ref::<T>())
+}
+
 fn innermost_io_error(error: &reqwest::Error) -> Option<&io::Error> {
-    let outer =
-        iter::successors(error.source(), |&cause| cause.source()).find_map(|cause| cause.downcast_ref::<io::Error>());
+    let outer = find_cause::<io::Error>(error);
     // `io::Error::source` skips the error that it wraps.
     iter::successors(outer, |&cause| cause.get_ref()?.downcast_ref()).last()
 }

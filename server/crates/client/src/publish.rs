@@ -14,12 +14,15 @@ use crate::error::ClientError;
 use crate::publish::error::PublishError;
 use crate::publish::retry::Retry;
 
+mod batch;
 mod body;
 mod cache;
 mod commit;
 mod delta;
 pub mod error;
+mod fallback;
 mod fleet_preview;
+mod old_blocks;
 #[doc(hidden)] // internal
 pub mod owner;
 mod patch;

@@ -16,6 +16,7 @@ use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, Stream
 use tokio::time::{Instant, timeout};
 use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -137,7 +138,7 @@ async fn connect(
     };
     let first_attempt = if matches!(endpoint.route, Route::Fallback { .. }) { CONNECT_TIMEOUT } else { Duration::ZERO };
     Some(match token.run_until_cancelled(timeout(first_attempt + HEARTBEAT_TIMEOUT, opening)).await? {
-        Ok(opened) => opened.map_err(|error| handshake_message(&error)),
+        Ok(opened) => opened.map_err(|error| handshake_message(&error, endpoint)),
         Err(_elapsed) => Err(timeout_message()),
     })
 }
@@ -158,7 +159,10 @@ async fn open(
     Ok(client_async(request, stream).await?.0)
 }
 
-fn handshake_message(error: &tungstenite::Error) -> String {
+fn handshake_message(error: &tungstenite::Error, endpoint: &Endpoint) -> String {
+    if !endpoint.encrypted && matches!(error, tungstenite::Error::Protocol(ProtocolError::HttparseError(_))) {
+        return ClientError::not_http(&endpoint.place).to_string();
+    }
     let tungstenite::Error::Http(response) = error else { return printable(&error.to_string()) };
     if response.status() == StatusCode::UNAUTHORIZED {
         return "the server requires a valid API token; set GRAPEVINE_TOKEN".to_owned();

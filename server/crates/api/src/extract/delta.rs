@@ -5,10 +5,12 @@ use axum::http::HeaderMap;
 use futures_util::StreamExt as _;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
+use grapevine_base::patch_savings;
 use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::StagedBlob;
 use grapevine_storage::store::delta::{DeltaError, DeltaWriter};
 use grapevine_storage::store::readers::Readers;
+use shared::content::block_patch::PatchError;
 use shared::content::manifest::Manifest;
 use shared::content::sharing::chunks;
 use shared::ids::{ContentHash, ManifestHash};
@@ -153,6 +155,7 @@ impl Assembly<'_> {
                 self.write(if is_short { Bytes::copy_from_slice(data) } else { piece.slice_ref(data) }).await?;
             }
             DeltaRecord::Compressed(frame) => self.write(spawn_blocking(move || decompress(&frame)).await??).await?,
+            DeltaRecord::Patch(frame) => self.patch(frame).await?,
             DeltaRecord::Known(hash) => self.blob.write_known(hash).await?,
             DeltaRecord::End(hash) => self.end = Some(End::Hash(hash)),
             DeltaRecord::EndOfChunks(digest) => self.end = Some(End::Chunks(digest)),
@@ -175,6 +178,23 @@ impl Assembly<'_> {
             self.announcement = prefetch::announce(self.state, self.name, readers, manifest, &mut self.blob).await?;
         }
         Ok(())
+    }
+
+    async fn patch(&mut self, frame: Vec<u8>) -> Result<(), ApiError> {
+        let sent_bytes = frame.len();
+        let apply = self.blob.patcher();
+        let rebuild = move || {
+            let patch = decompress(&frame)?;
+            drop(frame);
+            apply(&patch).map_err(|error| match error {
+                PatchError::Malformed => bad_request(&error),
+                PatchError::WrongBase => ApiError::Conflict(error.to_string()),
+            })
+        };
+        let data = spawn_blocking(rebuild).await??;
+
+        patch_savings::UPLOADS.record(data.len(), sent_bytes);
+        self.write(data.into()).await
     }
 
     async fn write(&mut self, bytes: Bytes) -> Result<(), ApiError> {

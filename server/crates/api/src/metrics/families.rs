@@ -117,6 +117,8 @@ families! {
         "Bytes sent on transfer connections, without TLS overhead.";
     CROSS_ZONE_BYTES: Counter "grapevine_transfer_cross_zone_bytes_total" ["direction"] PEERS
         "File content sent to or received from peers in other zones, after compression.";
+    PATCH_SAVED_BYTES: Counter "grapevine_patch_saved_bytes_total" ["transfer"] PEERS
+        "Uncompressed size of the content rebuilt from patches, minus the size of the patches, by upload or download.";
     SOURCES_DROPPED: Counter "grapevine_transfer_sources_dropped_total" [] PEERS
         "Peers dropped as download sources, for example after sending corrupt data.";
     PEER_FILES: Gauge "grapevine_peer_files" ["state"] STANDALONE_PEERS

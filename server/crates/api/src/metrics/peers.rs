@@ -1,5 +1,6 @@
 //! Gossip and transfer metrics, added up over the peers of a process.
 
+use grapevine_base::patch_savings;
 use grapevine_base::transfer_policy::TransferPolicy;
 use grapevine_p2p::peer::totals::PeerTotals;
 use grapevine_p2p::transfer::zoning::Zoning;
@@ -25,4 +26,5 @@ pub(crate) fn collect(totals: &PeerTotals, policy: &TransferPolicy, zoning: &Zon
     out.add(&families::SENT_BYTES, &[], policy.up.transferred_bytes());
     out.add(&families::CROSS_ZONE_BYTES, &["received"], zoning.received_bytes());
     out.add(&families::CROSS_ZONE_BYTES, &["sent"], zoning.sent_bytes());
+    out.add(&families::PATCH_SAVED_BYTES, &["download"], patch_savings::DOWNLOADS.bytes());
 }

@@ -7,6 +7,7 @@ use axum::extract::{MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use grapevine_base::patch_savings;
 use parking_lot::Mutex;
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::time::Instant;
@@ -39,6 +40,7 @@ impl RequestMetrics {
             out.add(&families::HTTP_REQUESTS, &[operation, status.as_str()], *count);
         }
         out.add(&families::UPLOAD_DURATION, &[], Value::Histogram(self.upload_seconds.clone()));
+        out.add(&families::PATCH_SAVED_BYTES, &[UPLOAD], patch_savings::UPLOADS.bytes());
     }
 }
 

@@ -50,8 +50,9 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 61] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 62] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
+    ("/checksums/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/commits/{key}", Permission::Read, Permission::WriteFiles),
     ("/demo/{machine}", Permission::Read, Permission::Admin),

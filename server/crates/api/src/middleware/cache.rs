@@ -75,7 +75,9 @@ impl CacheScope {
             "events" | "files" | "machines" | "me" | "names" | "recording" | "releases" | "rollouts" | "services"
             | "shares" | "tokens" | "users" => Self::Private,
             "peers" if path.contains("/files/") => Self::Private,
-            "chunks" | "commits" | "health" | "metrics" | "ready" | "signin" | "signout" => Self::Uncached,
+            "checksums" | "chunks" | "commits" | "health" | "metrics" | "ready" | "signin" | "signout" => {
+                Self::Uncached
+            }
             "ui" | "docs" => Self::Asset,
             _ => Self::Shared,
         }

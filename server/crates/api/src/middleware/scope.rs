@@ -34,7 +34,7 @@ impl Rule {
     fn of(method: &Method, route: &str) -> Option<Self> {
         Some(match (if method == Method::HEAD { "GET" } else { method.as_str() }, route) {
             ("GET" | "PUT", "/names/{*name}")
-            | ("GET", "/chunks/{*name}" | "/policies/{*name}")
+            | ("GET", "/checksums/{*name}" | "/chunks/{*name}" | "/policies/{*name}")
             | ("POST", "/checks/{*name}") => Self::Name,
             ("GET" | "PUT", "/files/{id}")
             | ("POST", "/files/{id}/promote" | "/files/{id}/retry" | "/files/{id}/rollback") => Self::File("id"),

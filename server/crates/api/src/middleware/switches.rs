@@ -22,7 +22,9 @@ pub(crate) async fn check(State(switches): State<Switches>, request: Request, ne
     }
     match route {
         Some("faults" | "lab" | "peers") if switches.no_experiments => ApiError::NoExperiments.into_response(),
-        Some("checks" | "commits" | "files" | "names" | "shares") if switches.hub.is_active(Condition::Restoring) => {
+        Some("checks" | "commits" | "files" | "names" | "policies" | "services" | "sets" | "shares")
+            if switches.hub.is_active(Condition::Restoring) =>
+        {
             ApiError::Restoring.into_response()
         }
         _ => next.run(request).await,

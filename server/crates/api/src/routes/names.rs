@@ -43,7 +43,7 @@ use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, respond, run_to_completion};
 use crate::routes::{diffs, sets};
 use crate::schemas::Binary;
-use crate::{AppState, memory, publishing};
+use crate::{AppState, publishing};
 
 /// The first download of a version waits for its SHA-256. For more new content than this, that could take too long.
 const MAX_LAZY_DIGEST_BYTES: u64 = 512 << 20;
@@ -119,7 +119,7 @@ enum PublishOrDiff {
     request_body(content((Binary = "*/*"), (Binary = "application/vnd.grapevine.delta")),
         description = "The content, or a delta: records that each have a tag byte and a big-endian field. They are 1 (the \
             8-byte size), 2 (an 8-byte length and that much content), 3 (the 32-byte hash of a chunk that \
-            `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). PROTOCOL.md has the optional types 4 to 6."),
+            `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). PROTOCOL.md has the optional types 4 to 7."),
     responses(
         (status = 200, description = "Version added, content unchanged, or the result of `dry_run` or `for_set`", body = inline(PublishOrDiff),
             headers(("etag" = String, description = "The latest version in quotes"))),
@@ -250,6 +250,10 @@ async fn receive_and_publish(
         };
         return diffs::preview(&state, &name, received, readers, preview).await;
     }
+    let received = match entries {
+        Some(_) => diffs::refuse_misplaced(&state, &name, received, preview.predictor).await?,
+        None => received,
+    };
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
         Some(_) => directory::MEDIA_TYPE.to_owned(),
@@ -319,31 +323,6 @@ async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError
         }
     };
     Ok(spawn_blocking(count).await??)
-}
-
-/// List the chunks that a delta upload may refer to
-///
-/// Returns the 32-byte BLAKE3 hashes of the chunks of your name's latest version and of its last interrupted delta
-/// upload, sorted and concatenated. The list is empty for a new name.
-#[utoipa::path(get, path = "/chunks/{*name}", tag = "names", security(("user" = [])),
-    params(("name" = String, Path, description = "The name, which may contain slashes")),
-    responses(
-        (status = 200, description = "The hashes", body = Binary, content_type = "application/octet-stream",
-            headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"),
-            ("x-delta-prefetch" = String, description = "`1`: machines would prefetch a delta with a record of type 6"))),
-        (status = 422, description = "The name is invalid"),
-    ))]
-pub(crate) async fn list_chunks(
-    State(state): State<AppState>,
-    Caller(user): Caller,
-    Path(name): Path<String>,
-) -> Result<Response<Body>, ApiError> {
-    let name = qualify(user, &name)?;
-    let memory = memory::reserve(memory::known_chunks_bytes(&state, &name).await?).await?;
-    let known = state.store.known_chunks(&name).await?;
-    let prefetch = state.swarm.fleet().would_prefetch(&name).then_some([(delta_upload::PREFETCH_HEADER, "1")]);
-    let hashes = known.sorted_hashes();
-    Ok(([(delta_upload::EXTENDED_HEADER, "1")], prefetch, memory.into_body(hashes.into_flattened())).into_response())
 }
 
 /// Download a file by name

@@ -11,13 +11,15 @@ use grapevine_control::wire::set::SetIn;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, RANGE};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
 use serde::de::{DeserializeOwned, IgnoredAny};
-use shared::ids::{ChunkHash, ContentHash, UserId};
+use shared::content::block_patch::Checksums;
+use shared::ids::{ContentHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::identity::IdentityOut;
 use shared::wire::names::RollbackIn;
 use shared::wire::rest::FileOut;
 use tokio::time::timeout;
 
+use crate::client::known_chunks::KnownChunks;
 use crate::client::routes::{parameter, percent_encode};
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
@@ -30,16 +32,6 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
-
-#[derive(Debug)]
-pub(crate) struct KnownChunks {
-    /// Sorted.
-    pub(crate) hashes: Vec<[u8; 32]>,
-    /// Whether the server sent [`delta_upload::EXTENDED_HEADER`].
-    pub(crate) is_extended: bool,
-    /// Whether machines would download the content during its upload, given its manifest.
-    pub(crate) is_prefetched: bool,
-}
 
 /// Why content is uploaded.
 #[derive(Debug, Clone, Copy)]
@@ -57,12 +49,6 @@ pub(crate) enum CommitState {
     InProgress,
     /// None has taken effect on a host that remembers IDs. Those up to release 0.3.0 do not.
     Absent,
-}
-
-impl KnownChunks {
-    pub(crate) fn contains(&self, hash: ChunkHash) -> bool {
-        self.hashes.binary_search(&hash.0).is_ok()
-    }
 }
 
 impl Client {
@@ -233,10 +219,17 @@ impl Client {
 
     /// Returns the chunks that a delta upload to `name` may refer to.
     pub(crate) async fn known_chunks(&self, name: &Name) -> Result<KnownChunks, ClientError> {
-        let response = self.fetch(Method::GET, &format!("/chunks/{}", encode(name)), STALL_TIMEOUT).await?;
-        let is_extended = response.headers.contains_key(delta_upload::EXTENDED_HEADER);
-        let is_prefetched = response.headers.contains_key(delta_upload::PREFETCH_HEADER);
-        Ok(KnownChunks { hashes: response.body.as_chunks().0.to_vec(), is_extended, is_prefetched })
+        // Servers up to release 0.5.0 ignore the query.
+        let path = format!("/chunks/{}?ordered=true", encode(name));
+        let response = self.fetch(Method::GET, &path, STALL_TIMEOUT).await?;
+        Ok(KnownChunks::new(&response.headers, &response.body))
+    }
+
+    /// Returns the block checksums of some `chunks` of the latest version, if the server provides them.
+    pub(crate) async fn checksums(&self, name: &Name, chunks: &[u32]) -> Option<Vec<Checksums>> {
+        let numbers: Vec<_> = chunks.iter().map(u32::to_string).collect();
+        let path = format!("/checksums/{}?chunks={}", encode(name), numbers.join(","));
+        Checksums::decode(&self.fetch(Method::GET, &path, STALL_TIMEOUT).await.ok()?.body)
     }
 
     /// Starts downloading a version at `offset`. Returns the response and the offset at which it begins, which is 0 if

@@ -1,12 +1,13 @@
 //! Encodes a source as a delta upload, in which the chunks that the server has are replaced by their hashes.
 //!
-//! The calling thread reads the source and finds the chunk boundaries. Other threads hash and compress.
+//! The calling thread reads the source and finds the chunk boundaries. Other threads hash, patch and compress.
 
 use std::collections::VecDeque;
 use std::io;
 use std::num::NonZero;
 use std::sync::Arc;
 
+use grapevine_base::names::Name;
 use grapevine_control::publish_rules::KeySearch;
 use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use grapevine_tree::TreeError;
@@ -15,24 +16,23 @@ use grapevine_tree::pack::contents::Reader;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::rechunker::{Piece, Rechunker, manifest_of};
 use shared::content::sharing::{self, Match, Matches};
-use shared::ids::{ChunkHash, ContentHash};
-use shared::wire::delta_upload::{DeltaRecord, MAX_COMPRESSED_BYTES, MAX_MANIFEST_BYTES, chunks_digest};
+use shared::ids::ContentHash;
+use shared::wire::delta_upload::{DeltaRecord, MAX_MANIFEST_BYTES, chunks_digest};
 use shared::wire::listing::Listing;
 use shared::wire::manifest::Chunk;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::client::names::KnownChunks;
+use crate::client::Client;
+use crate::client::known_chunks::KnownChunks;
 use crate::progress::Progress;
+use crate::publish::batch::{Batch, BatchChunk, Encoded};
 use crate::publish::cache::Cache;
+use crate::publish::old_blocks::OldBlocks;
 
 /// The data that a thread hashes and compresses at once.
 const BATCH_BYTES: usize = 512 << 10;
 const MAX_THREADS: usize = 8;
-/// Data is compressed if a sample of this size shrinks by a tenth.
-const SAMPLE_BYTES: usize = 16 << 10;
-/// The fastest of zstd's regular levels.
-const COMPRESSION_LEVEL: i32 = 1;
 
 /// The source is hashed before its upload only if it must be read for at least this fraction anyway.
 const HASH_FIRST_DIVISOR: u64 = 4;
@@ -47,8 +47,11 @@ pub(super) struct Delta {
     needs_hash: bool,
     /// An earlier manifest, and the parts of the source that it still describes.
     base: Option<(Manifest, Matches)>,
-    /// Whether `base` is the source's own manifest.
-    is_hashed: bool,
+    /// Whether `base` lists the source's own chunks.
+    is_listed: bool,
+    /// The content's hash, if listing the chunks has read every byte.
+    hash: Option<ContentHash>,
+    old: Option<OldBlocks>,
 }
 
 /// One pass over a source.
@@ -56,43 +59,19 @@ struct Pass<'a> {
     source: &'a Source,
     runtime: &'a Handle,
     base: Option<&'a (Manifest, Matches)>,
-    /// `None` if no records are needed.
-    known: Option<&'a Arc<KnownChunks>>,
+    known: &'a Arc<KnownChunks>,
+    needs_records: bool,
     /// Whether the chunks of `base` need not be hashed again when they are read.
     trusts_base: bool,
 }
 
-/// Consecutive chunks, with the data of those that were read.
-#[derive(Debug, Default)]
-struct Batch {
-    chunks: Vec<BatchChunk>,
-    data: Vec<u8>,
-    /// The position in the source that the batch reaches.
-    end: u64,
-}
-
-#[derive(Debug)]
-struct BatchChunk {
-    len: usize,
-    hash: Option<ChunkHash>,
-    is_read: bool,
-}
-
-#[derive(Debug)]
-struct Encoded {
-    chunks: Vec<Chunk>,
-    records: Vec<u8>,
-    end: u64,
-    /// The batch's buffer, for another batch. A new one would cost a page fault for every 4 KiB.
-    buffer: Vec<u8>,
-}
-
 impl Delta {
-    /// Consults the cache, unless `is_rescan`. Hashes the whole source if that lets machines download during the upload.
-    /// Blocking.
+    /// Consults the cache, unless `is_rescan`. Lists the source's chunks now if that lets machines download during the
+    /// upload, or shows which chunks of the latest version to patch. Blocking.
     pub(super) fn plan(
         source: &Source,
         runtime: &Handle,
+        (client, name): (Client, Name),
         known: KnownChunks,
         cache: Option<Cache>,
         is_rescan: bool,
@@ -103,23 +82,40 @@ impl Delta {
         let index = cache.as_ref().filter(|_| !needs_hash).and_then(Cache::load);
         let remembered = cache.map(|cache| (cache, source.contents().listing()));
         let base = index.map(|index| (source.contents().matches(&index), index)).map(|(all, it)| (it.manifest, all));
-        let matches = base.iter().filter(|_| !known.hashes.is_empty()).flat_map(|(_, matches)| matches.as_slice());
+        let matches = base.iter().filter(|_| known.count() > 0).flat_map(|(_, matches)| matches.as_slice());
         let changed_bytes = size_bytes - matches.map(|found| found.len).sum::<u64>();
-        let is_hashed = known.is_prefetched && changed_bytes >= MIN_NEW_BYTES.max(size_bytes / HASH_FIRST_DIVISOR);
-        let base = if is_hashed { Some(hash_source(source, runtime, &mut keys)?) } else { base };
-        Ok(Self { known: Arc::new(known), remembered, needs_hash, base, is_hashed })
+        let is_announced = known.is_prefetched && changed_bytes >= MIN_NEW_BYTES.max(size_bytes / HASH_FIRST_DIVISOR);
+        let is_listed = is_announced || known.base_chunks > 0;
+        let known = Arc::new(known);
+        if !is_listed {
+            return Ok(Self { known, remembered, needs_hash, base, is_listed, hash: None, old: None });
+        }
+
+        let base = base.filter(|_| !is_announced);
+        let pass =
+            Pass { source, runtime, base: base.as_ref(), known: &known, needs_records: false, trusts_base: false };
+        let (manifest, hash) = pass.list(&mut keys, is_announced || needs_hash)?;
+        let old = (known.base_chunks > 0).then(|| runtime.block_on(OldBlocks::new(client, name, &known, &manifest)));
+
+        let mut matches = Matches::default();
+        matches.push(Match { to: 0, from: 0, len: size_bytes });
+        Ok(Self { known, remembered, needs_hash, base: Some((manifest, matches)), is_listed, hash, old })
     }
 
     /// Passes each part of the body, with the position in the source that it reaches, to `send`. Sends the end record only
     /// if the source has not changed. Returns the content's hash if that had to be computed. Blocking.
     pub(super) fn encode(
-        self,
+        mut self,
         source: &Source,
         runtime: &Handle,
         mut keys: KeySearch,
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Option<ContentHash>, TreeError> {
-        let manifest = self.base.as_ref().filter(|_| self.is_hashed).map(|(manifest, _)| manifest);
+        let manifest = self
+            .base
+            .as_ref()
+            .filter(|_| self.hash.is_some() && self.known.is_prefetched)
+            .map(|(manifest, _)| manifest);
         let mut head = Vec::new();
         DeltaRecord::Size(source.size_bytes()).encode(&mut head);
         if let Some(bytes) = manifest.and_then(|manifest| self.announcement(manifest)) {
@@ -127,18 +123,25 @@ impl Delta {
         }
         send(head, 0).map_err(TreeError::Output)?;
 
-        let mut whole = (self.needs_hash && !self.is_hashed).then(blake3::Hasher::new);
+        let mut whole = (self.needs_hash && !self.is_listed).then(blake3::Hasher::new);
         let inspect = |data: &[u8]| {
-            if !self.is_hashed {
+            if !self.is_listed {
                 whole.as_mut().map(|whole| whole.update(data));
                 keys.feed(data);
             }
         };
-        let pass =
-            Pass { source, runtime, base: self.base.as_ref(), known: Some(&self.known), trusts_base: self.is_hashed };
-        let chunks = pass.run(inspect, &mut send)?;
+        let pass = Pass {
+            source,
+            runtime,
+            base: self.base.as_ref(),
+            known: &self.known,
+            needs_records: true,
+            trusts_base: self.is_listed,
+        };
+        let chunks = pass.run(self.old.take(), inspect, &mut send)?;
+        source.check_unchanged()?;
 
-        let hash = manifest.map(Manifest::content).or(whole.map(|whole| ContentHash(whole.finalize().into())));
+        let hash = self.hash.or(whole.map(|whole| ContentHash(whole.finalize().into())));
         let mut end = Vec::new();
         match hash {
             Some(hash) if self.needs_hash => DeltaRecord::End(hash).encode(&mut end),
@@ -159,32 +162,38 @@ impl Delta {
     }
 }
 
-/// Returns the source's manifest, as a base that matches all of it. Blocking.
-fn hash_source(source: &Source, runtime: &Handle, keys: &mut KeySearch) -> Result<(Manifest, Matches), TreeError> {
-    let mut whole = blake3::Hasher::new();
-    let mut progress = Progress::new("hashing");
-    let inspect = |data: &[u8]| {
-        whole.update(data);
-        keys.feed(data);
-    };
-    let show = |_records, done| {
-        progress.set_bytes(done, source.size_bytes());
-        Ok(())
-    };
-    let chunks = Pass { source, runtime, base: None, known: None, trusts_base: false }.run(inspect, show)?;
-    let scanned = manifest_of(&chunks, ContentHash(whole.finalize().into())).ok();
-    let manifest = scanned.and_then(|scanned| Manifest::from_bytes(scanned.name, &scanned.bytes));
-    let too_large = || TreeError::io("hash", source.contents().root())(io::Error::from(io::ErrorKind::FileTooLarge));
-    let mut matches = Matches::default();
-    matches.push(Match { to: 0, from: 0, len: source.size_bytes() });
-    Ok((manifest.ok_or_else(too_large)?, matches))
-}
-
 impl Pass<'_> {
-    /// Passes the data that is read to `inspect` and the records to `send`. Returns all chunks, unless the source has
-    /// changed. Blocking.
+    /// Returns the source's manifest. That has the content's hash only if it `needs_hash`, which rules out a `base`.
+    /// Blocking.
+    fn list(&self, keys: &mut KeySearch, needs_hash: bool) -> Result<(Manifest, Option<ContentHash>), TreeError> {
+        let mut whole = needs_hash.then(blake3::Hasher::new);
+        let mut progress = Progress::new("hashing");
+        let inspect = |data: &[u8]| {
+            whole.as_mut().map(|whole| whole.update(data));
+            keys.feed(data);
+        };
+        let show = |_records, done| {
+            progress.set_bytes(done, self.source.size_bytes());
+            Ok(())
+        };
+        let chunks = self.run(None, inspect, show)?;
+        // Machines must not prefetch what is already out of date. Otherwise, the check after the upload is enough.
+        if needs_hash {
+            self.source.check_unchanged()?;
+        }
+
+        let hash = whole.map(|whole| ContentHash(whole.finalize().into()));
+        let scanned = manifest_of(&chunks, hash.unwrap_or(ContentHash([0; 32]))).ok();
+        let manifest = scanned.and_then(|scanned| Manifest::from_bytes(scanned.name, &scanned.bytes));
+        let root = self.source.contents().root();
+        let too_large = || TreeError::io("hash", root)(io::Error::from(io::ErrorKind::FileTooLarge));
+        Ok((manifest.ok_or_else(too_large)?, hash))
+    }
+
+    /// Passes the data that is read to `inspect` and the records to `send`. Returns all chunks. Blocking.
     fn run(
         &self,
+        mut old: Option<OldBlocks>,
         mut inspect: impl FnMut(&[u8]),
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Vec<Chunk>, TreeError> {
@@ -196,21 +205,33 @@ impl Pass<'_> {
         let mut chunks = Vec::new();
         let mut buffer = Vec::new();
         loop {
+            let start = rechunker.offset();
             let batch = self.read_batch(&mut rechunker, &mut reader, std::mem::take(&mut buffer))?;
             let is_last = batch.end == size_bytes;
             inspect(&batch.data);
-            let known = self.known.cloned();
-            running.push_back(self.runtime.spawn_blocking(move || batch.encode(known.as_deref())));
-            while running.len() > if is_last { 0 } else { threads }
+
+            let known = self.needs_records.then(|| Arc::clone(self.known));
+            let blocks = old.as_mut().and_then(|old| self.runtime.block_on(old.near(start, batch.data.len() as u64)));
+            let is_searched = blocks.is_some();
+            running.push_back(self.runtime.spawn_blocking(move || batch.encode(known.as_deref(), blocks.as_deref())));
+
+            // Before it skips a batch, the sampling must know whether those in progress have found anything.
+            let must_wait = is_last || (is_searched && old.as_ref().is_some_and(OldBlocks::is_sampling));
+            while running.len() > if must_wait { 0 } else { threads }
                 && let Some(oldest) = running.pop_front()
             {
                 let encoded = self.runtime.block_on(oldest).map_err(|error| TreeError::Output(error.into()))?;
+                if encoded.has_patch
+                    && let Some(old) = &mut old
+                {
+                    old.record_useful_patch();
+                }
                 chunks.extend(encoded.chunks);
                 buffer = encoded.buffer;
                 send(encoded.records, encoded.end).map_err(TreeError::Output)?;
             }
             if is_last {
-                return self.source.check_unchanged().map(|()| chunks);
+                return Ok(chunks);
             }
         }
     }
@@ -228,7 +249,7 @@ impl Pass<'_> {
             let start = batch.data.len();
             let hash = match rechunker.next(|buffer, at| reader.read_exact_at(buffer, at))? {
                 None => break,
-                Some(Piece::Known(chunk)) if self.known.is_some_and(|known| known.contains(chunk.hash)) => {
+                Some(Piece::Known(chunk)) if self.known.contains(chunk.hash) => {
                     batch.chunks.push(BatchChunk {
                         len: chunk.len_bytes as usize,
                         hash: Some(chunk.hash),
@@ -250,45 +271,5 @@ impl Pass<'_> {
         }
         batch.end = rechunker.offset();
         Ok(batch)
-    }
-}
-
-impl Batch {
-    fn encode(self, known: Option<&KnownChunks>) -> Encoded {
-        let mut encoded = Encoded { chunks: Vec::new(), records: Vec::new(), end: self.end, buffer: Vec::new() };
-        let mut literal = 0..0;
-        for BatchChunk { len, hash, is_read } in self.chunks {
-            let data = literal.end..literal.end + if is_read { len } else { 0 };
-            let hash = hash.unwrap_or_else(|| ChunkHash(blake3::hash(part(&self.data, &data)).into()));
-            encoded.chunks.push(Chunk { hash, len_bytes: u32::try_from(len).unwrap_or(u32::MAX) });
-            if let Some(known) = known.filter(|known| known.contains(hash)) {
-                encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
-                DeltaRecord::Known(hash).encode(&mut encoded.records);
-                literal.start = data.end;
-            }
-            literal.end = data.end;
-        }
-        if let Some(known) = known {
-            encode_literal(part(&self.data, &literal), known.is_extended, &mut encoded.records);
-        }
-        Encoded { buffer: self.data, ..encoded }
-    }
-}
-
-fn part<'a>(data: &'a [u8], range: &std::ops::Range<usize>) -> &'a [u8] {
-    data.get(range.clone()).unwrap_or_default()
-}
-
-fn encode_literal(bytes: &[u8], may_compress: bool, out: &mut Vec<u8>) {
-    let compress = |bytes: &[u8]| {
-        zstd::bulk::compress(bytes, COMPRESSION_LEVEL).ok().filter(|frame| frame.len() < bytes.len() - bytes.len() / 10)
-    };
-    for bytes in bytes.chunks(MAX_COMPRESSED_BYTES) {
-        let middle = bytes.len().saturating_sub(SAMPLE_BYTES) / 2;
-        let pays = || bytes.get(middle..middle + SAMPLE_BYTES).is_none_or(|sample| compress(sample).is_some());
-        match (may_compress && pays()).then(|| compress(bytes)).flatten() {
-            Some(frame) => DeltaRecord::Compressed(frame).encode(out),
-            None => DeltaRecord::Literal(bytes).encode(out),
-        }
     }
 }

@@ -25,7 +25,9 @@ use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::client::names::{KnownChunks, Purpose, STALL_TIMEOUT, new_commit_id};
+use crate::client::Client;
+use crate::client::known_chunks::KnownChunks;
+use crate::client::names::{Purpose, STALL_TIMEOUT, new_commit_id};
 use crate::error::ClientError;
 use crate::progress::Progress;
 use crate::publish::body::{self, Upload};
@@ -33,6 +35,7 @@ use crate::publish::cache::Cache;
 use crate::publish::commit::Commit;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
+use crate::publish::fallback::Fallback;
 use crate::publish::retry::Retry;
 use crate::publish::secrets::public_warnings;
 use crate::publish::{Session, warn};
@@ -227,8 +230,7 @@ impl Session {
         }
         let mut retry = self.retry();
         let mut most_known = 0;
-        let mut may_refer = true;
-        let mut may_extend = true;
+        let mut fallback = Fallback::default();
         let mut sent_bytes = 0;
         loop {
             let mut delta = None;
@@ -236,16 +238,13 @@ impl Session {
                 if matches!(purpose, Purpose::Publish(_)) {
                     self.check(prepared).await?;
                 }
-                let known = self.retry().run(async || self.client.known_chunks(name).await).await?;
-                let known = KnownChunks {
-                    hashes: if may_refer { known.hashes } else { Vec::new() },
-                    is_extended: may_extend && known.is_extended,
-                    is_prefetched: may_extend && known.is_prefetched && matches!(purpose, Purpose::Publish(_)),
-                };
-                delta = Some(plan_delta(prepared, known).await?);
+                let mut known = self.retry().run(async || self.client.known_chunks(name).await).await?;
+                known.is_prefetched &= matches!(purpose, Purpose::Publish(_));
+                fallback.limit(&mut known);
+                delta = Some(plan_delta(&self.client, prepared, known).await?);
             }
-            let count = delta.as_ref().map_or(0, |delta| delta.known.hashes.len());
-            let is_extended = delta.as_ref().is_some_and(|delta| delta.known.is_extended);
+            let known = delta.as_ref().map(|delta| Arc::clone(&delta.known));
+            let count = known.as_ref().map_or(0, |known| known.count());
             // An upload that has advanced gets a new budget.
             if count > most_known {
                 retry = self.retry();
@@ -254,17 +253,7 @@ impl Session {
             let (response, sent) = self.upload(prepared, purpose, delta).await?;
             sent_bytes += sent.body_bytes;
             let result = match response {
-                // The chunks are gone, for example because of a concurrent push. If this was a refusal instead, the next
-                // check repeats it before anything is uploaded.
-                Err(error) if count > 0 && error.kind() == Some("conflict") => {
-                    may_refer = false;
-                    None
-                }
-                // An older host behind the same address has answered, or the cache was wrong.
-                Err(ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. }) if is_extended => {
-                    may_extend = false;
-                    None
-                }
+                Err(error) if known.as_ref().is_some_and(|known| fallback.advance(known, &error)) => None,
                 Ok(response) if sent.is_complete => Some(response),
                 Ok(_) => return Err(PublishError::Corrupted),
                 Err(error) => recover(error, &mut retry, sent).await?,
@@ -296,7 +285,7 @@ impl Session {
     ) -> Result<(Result<T, ClientError>, Sent), PublishError> {
         let total = source.size_bytes();
         let length = delta.is_none().then_some(total);
-        let refers = delta.as_ref().is_some_and(|delta| !delta.known.hashes.is_empty());
+        let refers = delta.as_ref().is_some_and(|delta| delta.known.count() > 0);
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
         let mut request = pin!(self.client.put(name, request, purpose, body, length));
@@ -335,13 +324,14 @@ fn check_member<'a>(member: &Prepared, earlier: impl Iterator<Item = &'a Prepare
 }
 
 /// Runs before the request, because hashing a large source takes longer than a server waits for a body.
-async fn plan_delta(prepared: &Prepared, known: KnownChunks) -> Result<Delta, PublishError> {
+async fn plan_delta(client: &Client, prepared: &Prepared, known: KnownChunks) -> Result<Delta, PublishError> {
+    let target = (client.clone(), prepared.name.clone());
     let source = Arc::clone(&prepared.source);
     let cache = prepared.cache.clone();
     let keys = prepared.keys.clone();
     let is_rescan = prepared.request.is_rescan;
     let runtime = Handle::current();
-    let plan = move || Delta::plan(&source, &runtime, known, cache, is_rescan, keys);
+    let plan = move || Delta::plan(&source, &runtime, target, known, cache, is_rescan, keys);
     spawn_blocking(plan).await?.map_err(PublishError::Source)
 }
 
@@ -365,7 +355,7 @@ fn unexpected_version(Prepared { name, request, .. }: &Prepared, latest: u64) ->
 fn report_sent(sent_bytes: u64, size_bytes: u64) {
     if size_bytes >= MIN_DELTA_BYTES {
         // Standard error may be closed.
-        drop(writeln!(io::stderr(), "sent {} for {} of content", bytes(sent_bytes), bytes(size_bytes)));
+        drop(writeln!(io::stderr(), "uploaded {} of {}", bytes(sent_bytes), bytes(size_bytes)));
     }
 }
 

@@ -10,6 +10,7 @@ use futures_util::TryStreamExt as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use shared::content::bitset::BitSet;
+use shared::content::block_patch::{self, PatchError};
 use shared::content::manifest::Manifest;
 use shared::content::sharing::{MIN_SHARED_BYTES, chunks};
 use shared::ids::ChunkHash;
@@ -128,6 +129,15 @@ impl DeltaWriter {
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), DeltaError> {
         self.end_run().await?;
         Ok(self.blob.write(bytes).await?)
+    }
+
+    /// Returns a blocking function that applies a patch to the latest version.
+    pub fn patcher(&self) -> impl FnOnce(&[u8]) -> Result<Vec<u8>, PatchError> + use<> {
+        let base = self.known.latest.clone();
+        move |patch| {
+            let base = base.ok_or(PatchError::WrongBase)?;
+            block_patch::apply(patch, |buffer, offset| base.blob.read_exact_at(buffer, offset).is_ok())
+        }
     }
 
     pub async fn write_known(&mut self, hash: ChunkHash) -> Result<(), DeltaError> {

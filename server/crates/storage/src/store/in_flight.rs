@@ -26,9 +26,10 @@ use crate::sqlite::{DbError, TransactionObserver};
 use crate::store::error::StoreError;
 use crate::store::{StoreInner, metadata};
 
+const UNKNOWN_BOOT: &str = "unknown";
 /// Changes when the machine restarts. Only Linux provides it.
 static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id").as_deref().unwrap_or("unknown").trim().to_owned()
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").as_deref().unwrap_or(UNKNOWN_BOOT).trim().to_owned()
 });
 
 /// The marked blobs and their marker files. Used only by the database writer.
@@ -66,7 +67,7 @@ fn marked_blob(name: &str, commit: i32, boot: &str) -> Option<ContentHash> {
     let applies = match commit.wrapping_sub(marked_commit.parse().ok()?) {
         1 => true,
         // A power failure can bring back the marker of an acknowledged write, which this catalogue may have lost.
-        0 => marked_boot == boot,
+        0 => marked_boot == boot && boot != UNKNOWN_BOOT,
         _ => false,
     };
     hash.parse().ok().filter(|_| applies)
@@ -143,5 +144,12 @@ mod tests {
         assert_eq!([4, 5, 6, 7].map(|commit| applies(5, commit, "b")), [false, false, true, false]);
         assert!(applies(i32::MAX, i32::MIN, "a") && applies(-1, 0, "a"));
         assert_eq!(marked_blob(".tmpAbc", 0, "a"), None);
+    }
+
+    #[test]
+    fn unknown_boot_may_have_followed_a_power_failure() {
+        let hash = ContentHash([7; 32]);
+        let marker = format!("{hash}.5.{UNKNOWN_BOOT}");
+        assert_eq!([5, 6].map(|commit| marked_blob(&marker, commit, UNKNOWN_BOOT)), [None, Some(hash)]);
     }
 }

@@ -11,6 +11,8 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_blob::Blob;
 use parking_lot::Mutex;
+use shared::content::block_patch::{Checksums, MAX_CHECKSUMMED_BYTES};
+use shared::content::blocks;
 use shared::content::manifest::Manifest;
 use shared::content::sharing::ChunkIndex;
 use shared::ids::ChunkHash;
@@ -99,6 +101,19 @@ impl Store {
         Ok(KnownChunks { store: self.clone(), bases, latest })
     }
 
+    /// Returns the block checksums of ascending `chunks` of `version`, or none if it cannot be read.
+    ///
+    /// The data is not verified: a damaged block matches nothing in an upload, so the client sends that part.
+    #[doc(hidden)] // internal
+    pub async fn block_checksums(&self, version: FileRecord, chunks: Vec<u32>) -> Vec<Checksums> {
+        let Some(base) = self.open_base(version).await else { return Vec::new() };
+        let compute = move || {
+            let read = |buffer: &mut [u8], offset| base.blob.read_exact_at(buffer, offset);
+            blocks::checksums(&base.manifest, chunks.into_iter(), MAX_CHECKSUMMED_BYTES, read).unwrap_or_default()
+        };
+        spawn_blocking(compute).await.unwrap_or_default()
+    }
+
     /// Keeps the data of an interrupted upload, in place of any earlier one. Returns when the data expires or is
     /// discarded; dropping the future discards it too.
     pub async fn keep_interrupted(&self, name: QualifiedName, received: BlobWriter) {
@@ -141,11 +156,23 @@ impl KnownChunks {
         self.bases.iter().map(|(base, _)| &*base.manifest)
     }
 
+    /// Returns the hashes in the order of the content, beginning with the [`Self::base_chunks`] of the latest version.
+    #[doc(hidden)] // internal
+    pub fn ordered_hashes(&self) -> Vec<[u8; 32]> {
+        let mut hashes = Vec::with_capacity(self.manifests().map(|manifest| manifest.chunks() as usize).sum());
+        hashes.extend(self.manifests().flat_map(Manifest::hashes).map(|hash| hash.0));
+        hashes
+    }
+
+    #[doc(hidden)] // internal
+    pub fn base_chunks(&self) -> u32 {
+        self.latest.as_ref().map_or(0, |base| base.manifest.chunks())
+    }
+
     /// Returns each hash once, in ascending order. Internal.
     #[doc(hidden)]
     pub fn sorted_hashes(&self) -> Vec<[u8; 32]> {
-        let mut hashes = Vec::with_capacity(self.manifests().map(|manifest| manifest.chunks() as usize).sum());
-        hashes.extend(self.manifests().flat_map(Manifest::hashes).map(|hash| hash.0));
+        let mut hashes = self.ordered_hashes();
         hashes.sort_unstable();
         hashes.dedup();
         hashes

@@ -132,10 +132,26 @@ impl StoreInner {
             match metadata::file_state(connection, &update.file)? {
                 Some(_) => {}
                 None if self.origins(connection)?.contains(&update.origin) => return Ok(Some(update)),
+                None if self.keeps_name(connection, name, local, &update)? => {}
                 None => return Err(NameConflict::Elsewhere(update.origin).into()),
             }
         }
         Ok(None)
+    }
+
+    /// Whether this server's machines ignore `foreign`, another server's file with `name`. Unless it is signed, they do so until
+    /// the name is deleted here and then pushed there.
+    fn keeps_name(
+        &self,
+        connection: &dyn Sql,
+        name: &QualifiedName,
+        local: Option<&FileRecord>,
+        foreign: &FileUpdate,
+    ) -> Result<bool, DbError> {
+        if self.divergence.lock().are_signed {
+            return Ok(false);
+        }
+        Ok(local.is_some() || search::last_stamp_named(connection, name)? >= Some(foreign.stamp))
     }
 }
 

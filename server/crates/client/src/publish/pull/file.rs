@@ -2,12 +2,12 @@
 
 use std::fs::{File, Permissions};
 use std::io::{self, Seek as _};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use grapevine_base::os;
 use grapevine_tree::{TreeError, attributes};
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, linkat, statx};
+use rustix::fs::CWD;
 use tempfile::{Builder, NamedTempFile};
 use tokio_util::sync::CancellationToken;
 
@@ -16,10 +16,7 @@ use crate::publish::pull::{TEMP_PREFIX, check_stop, parent};
 
 /// Returns whether a rename cannot replace `path`: it is a device, a pipe or a file that is itself a mount point.
 pub(super) fn is_fixed(path: &Path) -> bool {
-    let is_mounted = || {
-        statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
-            .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-    };
+    let is_mounted = || os::is_mount_point(path) == Ok(true);
     path.metadata().is_ok_and(|found| !found.is_dir() && (!found.is_file() || is_mounted()))
 }
 
@@ -70,7 +67,7 @@ fn name(mut content: &File, dir: &Path, is_private: bool) -> io::Result<NamedTem
         drop(content.set_permissions(mode.clone()));
     }
     let link = |path: &Path| {
-        linkat(CWD, format!("/proc/self/fd/{}", content.as_raw_fd()), CWD, path, AtFlags::SYMLINK_FOLLOW)?;
+        os::link(content, CWD, path)?;
         content.try_clone()
     };
     // Linking needs `/proc` and a file system with `O_TMPFILE`, which NFS lacks.
