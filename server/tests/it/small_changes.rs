@@ -1,5 +1,6 @@
 //! A small change to a large tree costs little on the client, the server and the peers, which are separate processes.
 
+mod early_copies;
 mod isolation;
 mod kept_releases;
 pub(crate) mod model;
@@ -237,9 +238,12 @@ async fn layered_version_is_served_exported_backed_up_and_restored() {
     for export in [copies, links] {
         assert!(fs::read(Path::new(&export).join("alice/site")).unwrap() == content, "{export}");
     }
-    let partial =
-        fleet.request(Method::GET, "/names/site").header("range", "bytes=100000-4000000").send().await.unwrap();
+    let range = || fleet.request(Method::GET, "/names/site").header("range", "bytes=100000-4000000");
+    assert!(!range().send().await.unwrap().headers().contains_key("repr-digest"), "a range read the whole file");
     let digest = format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&content)));
+    let asked = range().header("want-repr-digest", "sha-512=0, sha-256=1");
+    assert_eq!(asked.send().await.unwrap().headers()["repr-digest"], digest);
+    let partial = range().send().await.unwrap();
     assert_eq!(partial.headers()["repr-digest"], digest);
     assert!(partial.bytes().await.unwrap() == content[100_000..=4_000_000]);
     workspace.run("pull site pulled");
@@ -304,7 +308,8 @@ async fn text_is_uploaded_compressed_and_decompression_is_bounded() {
     let pushed = workspace.expect(0, &format!("push log --url http://127.0.0.1:{}", counting.port));
     assert!(counting.request_bytes() < text.len() as u64 / 8);
     assert!(
-        pushed.stderr.starts_with("sent ") && pushed.stderr.contains(&format!(" for {} of", bytes(text.len() as u64))),
+        pushed.stderr.starts_with("uploaded ")
+            && pushed.stderr.contains(&format!(" of {}\n", bytes(text.len() as u64))),
         "{pushed:?}"
     );
     assert!(fleet.get_response("/names/log").await.text().await.unwrap() == text);

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 use shared::gossip::trust::Trust;
 use shared::ids::{FileId, PeerId};
-use shared::wire::deployment::Attributes;
+use shared::wire::deployment::{Attributes, DeploymentState};
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
@@ -50,9 +50,12 @@ pub mod definitions;
 #[doc(hidden)] // internal
 pub mod destination;
 #[doc(hidden)] // internal
+pub mod early_copies;
+#[doc(hidden)] // internal
 pub mod effects;
 mod error;
 mod file_times;
+mod incumbent;
 mod known;
 mod occupants;
 #[doc(hidden)] // internal
@@ -208,11 +211,12 @@ impl Deployer {
         self.candidates.lock().unknown_names().collect()
     }
 
-    /// Returns whether `file` is not deployed because an older file has its name.
+    /// Returns whether `file` is not deployed because another file has its name.
     pub fn is_shadowed(&self, file: &FileId) -> bool {
         let candidates = self.candidates.lock();
-        let mut shadowed = candidates.deployments_of(file).take(1).flat_map(|index| candidates.shadowed(index));
-        shadowed.any(|(update, _)| update.file == *file)
+        let Some(index) = candidates.deployments_of(file).next() else { return false };
+        let mut losers = candidates.shadowed(index).map(|(update, _)| update).chain(candidates.rivals(index));
+        losers.any(|update| update.file == *file)
     }
 
     /// Returns whether `file` has a deployed name, and all its deployments have a working release. Internal.
@@ -353,10 +357,28 @@ impl Deployer {
     }
 
     /// A duplicate fails instead of being skipped, because the older file may be a deletion that has not arrived yet.
-    fn report_duplicates(&self, index: usize) {
-        for (update, older) in self.candidates.lock().shadowed(index) {
+    fn report_duplicates(&self, index: usize, name: &QualifiedName) {
+        let candidates = self.candidates.lock();
+        for (update, older) in candidates.shadowed(index) {
             let reason = format!("not deployed: the older file {older} has the same name; delete one of them");
             self.results.publish_deployment(update, Err(&reason));
+        }
+
+        let mut conflict = None;
+        for update in candidates.rivals(index) {
+            let reason = conflict.insert(format!(
+                "two servers publish {name}, and this machine stays with the one whose file it runs; give each fleet its own \
+                 cluster"
+            ));
+            self.results.publish_deployment(update, Err(&format!("not deployed: {reason}")));
+        }
+        self.report_problem(index, ConditionCode::NameConflict, conflict);
+    }
+
+    /// Notes the file that a deployment runs, or is about to run as its first.
+    fn note_releases(&self, index: usize, releases: &DeploymentState) {
+        if let Some(release) = releases.live.as_ref().or(releases.pending.as_ref()) {
+            self.change(|candidates| candidates.set_incumbent(index, &release.file));
         }
     }
 
@@ -392,7 +414,7 @@ impl Deployer {
         targets
             .filter(|it| it.removal.is_none())
             .min_by_key(|it| !it.has_hard_links)
-            .map(|it| Destination::of(it, reserve_bytes))
+            .map(|it| Destination::of(it, reserve_bytes, Arc::clone(&self.room.early_copies)))
     }
 
     async fn blocking<T: Send + 'static>(
@@ -451,7 +473,11 @@ impl Requests for Deployer {
         candidates.retry(file, revision).inspect(|update| self.results.publish_retry(update, false)).is_some()
     }
 
-    fn obey(&self, request: ToMachine) {
+    fn obey(&self, server: PeerId, request: ToMachine) {
+        if self.candidates.lock().is_from_rival(server, &request) {
+            return;
+        }
+
         let now_ms = self.now_ms();
         match request {
             ToMachine::Offer(offer) => {

@@ -39,7 +39,7 @@ pub trait Requests: Debug + Send + Sync {
     /// Retries a version and repairs its drift. Returns whether a result will follow.
     fn retry(&self, file: &FileId, revision: Revision) -> bool;
     /// Applies a request about a rollout, a turn or a hold.
-    fn obey(&self, request: ToMachine);
+    fn obey(&self, server: PeerId, request: ToMachine);
     /// Records a server that has announced itself in the overlay.
     fn note_server(&self, server: PeerId, pacing: Pacing);
 }

@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
+use grapevine_base::os;
 use rustix::fs::SeekFrom::Data;
-use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl, ioctl_ficlone, seek};
+use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl, seek};
 use rustix::io::Errno;
 
 /// Smaller files are better copied through the page cache, where their readers then find them.
@@ -28,7 +29,7 @@ pub fn copy(source: &File, len: u64, target: &File, mut hasher: Option<&mut blak
     if source.metadata()?.len() < len {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let is_cloned = ioctl_ficlone(target, source).is_ok();
+    let is_cloned = os::clone_into(target, source).is_ok();
     let mut target = DirectFile::new(target)?;
     let mut storage = vec![0; BUFFER_BYTES + BLOCK_BYTES];
     let aligned = storage.as_ptr().align_offset(BLOCK_BYTES).min(BLOCK_BYTES);
@@ -56,7 +57,7 @@ pub fn copy(source: &File, len: u64, target: &File, mut hasher: Option<&mut blak
 #[doc(hidden)]
 pub fn write(len: u64, target: &File, mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
     let is_large = len >= MIN_BYTES;
-    let mut target = if is_large { DirectFile::new(target)? } else { DirectFile { file: target, cached_flags: None } };
+    let mut target = DirectFile::if_large(target, len)?;
     let capacity =
         usize::try_from(len).unwrap_or(usize::MAX).min(if is_large { BUFFER_BYTES } else { CACHED_BUFFER_BYTES });
     let mut storage = vec![0; capacity + if is_large { BLOCK_BYTES } else { 0 }];
@@ -74,6 +75,24 @@ pub fn write(len: u64, target: &File, mut read: impl FnMut(&mut [u8], u64) -> io
     target.file.set_len(len)
 }
 
+/// Fills a hole of `len` bytes at `offset` of `target` from `read`. `storage` is a buffer that calls can share.
+pub(crate) fn write_at(
+    target: &File,
+    offset: u64,
+    len: usize,
+    storage: &mut Vec<u8>,
+    read: impl FnOnce(&mut [u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    storage.resize(len + BLOCK_BYTES, 0);
+    let aligned = storage.as_ptr().align_offset(BLOCK_BYTES).min(BLOCK_BYTES);
+    let buffer = storage.get_mut(aligned..aligned + len).unwrap_or_default();
+    read(buffer)?;
+
+    let mut target = DirectFile::if_large(target, target.metadata()?.len())?;
+    target.write_sparse(buffer, offset)?;
+    target.use_cache()
+}
+
 fn is_hole(file: &File, offset: u64, len: usize) -> bool {
     seek(file, Data(offset)).map_or_else(|error| error == Errno::NXIO, |data| data >= offset + len as u64)
 }
@@ -88,7 +107,11 @@ struct DirectFile<'a> {
 impl<'a> DirectFile<'a> {
     fn new(file: &'a File) -> io::Result<Self> {
         let flags = fcntl_getfl(file)?;
-        Ok(Self { file, cached_flags: fcntl_setfl(file, flags | OFlags::DIRECT).ok().map(|()| flags) })
+        Ok(Self { file, cached_flags: os::bypass_cache(file, flags).ok().map(|()| flags) })
+    }
+
+    fn if_large(file: &'a File, len: u64) -> io::Result<Self> {
+        if len >= MIN_BYTES { Self::new(file) } else { Ok(Self { file, cached_flags: None }) }
     }
 
     fn use_cache(&mut self) -> io::Result<()> {
@@ -165,7 +188,7 @@ mod tests {
     fn zeros_become_holes() {
         let content = [data(100_001), vec![0; 2 * BUFFER_BYTES], data(7), vec![0; BUFFER_BYTES]].concat();
         let source = file_with(&content);
-        let shares_blocks = ioctl_ficlone(file_with(&[]), &source).is_ok();
+        let shares_blocks = os::clone_into(&file_with(&[]), &source).is_ok();
         assert!(copy_and_compare(&content) <= 256 << 10 || shares_blocks);
     }
 

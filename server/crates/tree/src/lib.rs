@@ -8,7 +8,6 @@ pub mod clones;
 pub mod direct;
 mod error;
 pub mod exclude;
-mod open_files;
 pub mod pack;
 mod released;
 pub mod remove;

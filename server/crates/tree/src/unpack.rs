@@ -8,8 +8,9 @@ use std::fs::File;
 use std::ops::Range;
 use std::path::Path;
 
+use grapevine_base::os;
 use grapevine_blob::{Blob, placed};
-use rustix::fs::{Stat, fstat, ioctl_ficlone};
+use rustix::fs::{Stat, fstat};
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::{Listed, Listing, Stamp, TreeIndex};
 use shared::wire::deployment::Attributes;
@@ -18,11 +19,16 @@ use shared::wire::directory::{DirectoryError, Entry, Kind};
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
 use crate::unpack::content::{Content, DiskCost, Reuse};
+use crate::unpack::early_copy::EarlyCopy;
 use crate::unpack::writer::Writer;
 
+#[doc(hidden)] // internal
+pub mod additions;
 mod base;
 #[doc(hidden)]
 pub mod content;
+#[doc(hidden)] // internal
+pub mod early_copy;
 #[doc(hidden)]
 pub mod inventory;
 #[doc(hidden)]
@@ -52,6 +58,7 @@ pub struct Plan<'a> {
     changed: usize,
     pub(crate) is_in_base: bool,
     cost: DiskCost,
+    early_copies: Vec<EarlyCopy>,
 }
 
 /// Fills a new tree.
@@ -63,6 +70,7 @@ struct Unpacking<'a> {
     /// Whether other programs may write to the tree.
     is_release: bool,
     may_clone: bool,
+    early_copies: &'a [EarlyCopy],
 }
 
 impl<'a> Plan<'a> {
@@ -128,12 +136,21 @@ impl<'a> Plan<'a> {
             let size_bytes = entry.size_bytes().max(1).next_multiple_of(BLOCK_BYTES);
             cost.reused_bytes += if exists { size_bytes } else { 0 };
             cost.written_bytes += if exists { 0 } else { size_bytes };
+            cost.entries += 1;
+            cost.linkable_entries += u64::from(exists && entry.size_bytes() > 0);
             cost.has_large_file |= is_large;
             listed.stamp = stamp;
             listing.push(&listed);
             Ok(())
         })?;
-        Ok(Self { content, base, listing, changed, is_in_base, cost })
+        Ok(Self { content, base, listing, changed, is_in_base, cost, early_copies: Vec::new() })
+    }
+
+    /// Supplies the files that the download of this plan's blob has begun.
+    #[doc(hidden)] // internal
+    #[must_use]
+    pub fn with_early_copies(self, early_copies: Vec<EarlyCopy>) -> Self {
+        Self { early_copies, ..self }
     }
 
     pub fn is_directory(&self) -> bool {
@@ -170,6 +187,7 @@ impl<'a> Plan<'a> {
             reuse,
             is_release,
             may_clone: reuse == Reuse::Copy,
+            early_copies: &self.early_copies,
         };
         let mut listing = Listing::default();
         for mut listed in self.listing.entries() {
@@ -201,10 +219,25 @@ impl Unpacking<'_> {
         match &entry.kind {
             Kind::Symlink { target } => self.writer.symlink(entry, target)?,
             Kind::File { .. } | Kind::Directory => {
-                self.writer.new_file(listed, content, self.earlier.modified(entry), self.reuse)?;
+                let replaced = self.earlier.modified(entry);
+                match self.link_early_copy(listed, content) {
+                    Some(file) => self.writer.complete_new(entry, file, replaced)?,
+                    None => self.writer.new_file(listed, content, replaced, self.reuse)?,
+                }
             }
         }
         Ok(stamp::of(&self.writer.stat(entry)?))
+    }
+
+    /// Finishes the entry's early copy, and gives it the entry's name. If that fails, an ordinary copy succeeds or says why.
+    fn link_early_copy(&self, listed: &Listed, content: &Content) -> Option<&File> {
+        let range = listed.offset..listed.offset + listed.entry.size_bytes();
+        let copy = self.early_copies.iter().find(|copy| copy.range == range)?;
+        let linked = copy.finish(&content.blob).ok().filter(|file| self.writer.link_unnamed(&listed.entry, file));
+        if linked.is_none() {
+            copy.clear().ok()?;
+        }
+        linked
     }
 
     fn may_link(&self, entry: &Entry, content: &Content) -> bool {
@@ -226,7 +259,7 @@ impl Unpacking<'_> {
         let original = self.may_clone.then(|| self.earlier.open_file(entry)).flatten();
         let original = original.filter(|file| fstat(file).is_ok_and(|found| is_intact(&found)));
         let file = self.writer.create(entry)?;
-        let is_cloned = original.as_ref().is_some_and(|original| ioctl_ficlone(&file, original).is_ok());
+        let is_cloned = original.as_ref().is_some_and(|original| os::clone_into(&file, original).is_ok());
         self.may_clone &= is_cloned || original.is_none();
         if !is_cloned {
             self.writer.copy(entry, &content.blob, listed.offset, &file)?;

@@ -1,7 +1,7 @@
 //! The releases on a machine are sources: returning to one downloads nothing, and they refill a lost blob.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::PathBuf;
 
 use grapevine_testbed::client::Workspace;
@@ -68,10 +68,28 @@ async fn modified_release_supplies_its_intact_data_to_a_new_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn check_that_cannot_run_twice_gets_a_new_release() {
+async fn rollback_sets_aside_what_was_added_to_the_kept_release() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let _peer = push_two(&fleet, &workspace, &site_deployment(&workspace).shell("check", "mkdir build"), "").await;
+    let peer = push_two(&fleet, &workspace, &site_deployment(&workspace).shell("check", "mkdir build"), "").await;
+    let kept = release_of(&workspace, "v1-");
+    fs::write(kept.join("d3/upload"), "data").unwrap();
+    symlink("d3", kept.join("link")).unwrap();
+
+    workspace.run("rollback site --wait 1m");
+    assert_eq!(workspace.path("live").canonicalize().unwrap(), kept);
+    fs::remove_dir(kept.join("build")).unwrap();
+    assert_live(&workspace);
+    peer.process().wait_for_log("displaced/added: build, d3/upload, link;");
+    assert_eq!(fs::read_to_string(kept.with_extension("displaced").join("added/d3/upload")).unwrap(), "data");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_that_fails_in_the_kept_release_gets_a_new_one() {
+    let fleet = Fleet::cluster(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let once_per_release = format!("mkdir {}-$(basename $(pwd -P))", workspace.path("checked").display());
+    let _peer = push_two(&fleet, &workspace, &site_deployment(&workspace).shell("check", &once_per_release), "").await;
     workspace.run("rollback site --wait 1m");
     assert_eq!(workspace.path("live").canonicalize().unwrap(), release_of(&workspace, "v3-"));
 }

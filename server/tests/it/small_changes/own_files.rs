@@ -8,6 +8,7 @@ use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
+use grapevine_testbed::prerequisites::missing;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
@@ -32,7 +33,7 @@ fn push_change(workspace: &Workspace, text: &str) {
 }
 
 /// Starts a peer that has both its data directory and the deployment of `site` on `disk`.
-async fn peer_on(disk: &Path, fleet: &Fleet, workspace: &Workspace) -> Node {
+pub(super) async fn peer_on(disk: &Path, fleet: &Fleet, workspace: &Workspace) -> Node {
     symlink(disk.join("live"), workspace.path("live")).unwrap();
     let deployment = Deployment::new("alice/site", disk.join("live"));
     fleet.new_machine("web").inside(disk).deploy(&deployment).flags(&["--keep-free=0"]).start().await
@@ -66,6 +67,10 @@ async fn failed_releases_change_neither_the_live_one_nor_the_blob() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn spare_makes_a_small_change_cheap_and_takes_no_file_that_is_open() {
+    const OVERLAYFS: i128 = 0x794c_7630;
+    if i128::from(rustix::fs::statfs(std::env::temp_dir()).unwrap().f_type) == OVERLAYFS {
+        missing("a TMPDIR that is not on overlayfs");
+    }
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
     let peer = deploying_peer(&fleet, &workspace, &[]).await;
@@ -207,5 +212,25 @@ async fn file_systems_with_clones_store_one_copy_without_links() {
             push_change(&workspace, text);
             assert!(has_one_link_each(&disk.join(".live.releases")), "{kind}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lack_of_inodes_gives_up_the_previous_release_and_then_the_copies() {
+    let Some(disk) = small_disk(1) else { return };
+    for (percent, has_copies) in [(40, true), (60, false)] {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        // A tmpfs would count each hard link as an inode.
+        let _mounted = Mount::image_with("ext4", &["-N", "1000"], &workspace.path("image"), &disk);
+        let _peer = peer_on(&disk, &fleet, &workspace).await;
+        for number in 0..rustix::fs::statvfs(&disk).unwrap().f_favail * percent / 100 {
+            workspace.write(&format!("site/f{number}"), "data");
+        }
+
+        for text in ["1", "2", "3", "4"] {
+            push_change(&workspace, text);
+        }
+        assert_eq!(has_one_link_each(&workspace.path("live/")), has_copies, "{percent}%");
     }
 }

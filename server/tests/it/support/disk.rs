@@ -50,9 +50,15 @@ impl Mount {
 
     /// Creates a file system of the given kind in the file `image`.
     pub(crate) fn image(kind: &str, image: &Path, at: &Path) -> Self {
+        Self::image_with(kind, &[], image, at)
+    }
+
+    /// Like [`Self::image`], with further `options` for `mkfs`.
+    pub(crate) fn image_with(kind: &str, options: &[&str], image: &Path, at: &Path) -> Self {
         // XFS needs 300 MiB.
         File::create(image).unwrap().set_len(320 << 20).unwrap();
-        assert!(Command::new(program(&format!("mkfs.{kind}"))).arg("-q").arg(image).status().unwrap().success());
+        let mkfs = program(&format!("mkfs.{kind}"));
+        assert!(Command::new(mkfs).arg("-q").args(options).arg(image).status().unwrap().success());
         require_device("/dev/loop-control");
         let mounted =
             Command::new("mount").env("LC_ALL", "C").args(["-o", "loop"]).arg(image).arg(at).output().unwrap();

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
-use grapevine_testbed::proxy::Interruption;
+use grapevine_testbed::proxy::{Interruption, Proxy};
 use grapevine_testbed::wait::{eventually, wait_for};
 use sha2::{Digest as _, Sha256};
 
@@ -19,7 +19,7 @@ use crate::swarm::{App, SENT, SIZE};
 const FAILED: &str = "a patch did not reproduce its chunk";
 
 /// Returns incompressible content in which every chunk differs from that of any other `stamp`.
-fn stamped(stamp: u8, len: usize) -> Vec<u8> {
+pub(crate) fn stamped(stamp: u8, len: usize) -> Vec<u8> {
     let mut content = random_bytes(1, len);
     content.iter_mut().step_by(10_000).for_each(|byte| *byte = stamp);
     content
@@ -55,7 +55,8 @@ pub(crate) async fn rebuild_costs_a_fraction_of_the_first_download(fleet: &Fleet
     assert_eq!(digest, format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(download.bytes().await.unwrap()))));
 
     write(2);
-    let outcome = app.push_interrupted(" --wait 1m", Interruption::Pause(SENT), || {
+    // The upload consists of patches too, which are a twentieth of their content.
+    let outcome = app.push_interrupted(" --wait 1m", Interruption::Pause(SENT / 20), || {
         wait_for("the machine prefetches", || super::partial_bytes(&reader) > 0);
     });
     assert_eq!(outcome.status, Some(0), "{outcome:?}");
@@ -69,6 +70,33 @@ pub(crate) async fn rebuild_costs_a_fraction_of_the_first_download(fleet: &Fleet
     app.assert_deployed("db");
     let third = received_bytes(&ops).await;
     assert!(third - second < first / 50.0, "{} of {first} bytes", third - second);
+
+    renamed_bundles_cost_a_fraction(fleet, &app, &ops).await;
+}
+
+/// Each bundle is named after its hash, so an edit also moves it within the archive.
+async fn renamed_bundles_cost_a_fraction(fleet: &Fleet, app: &App<'_>, ops: &Ops) {
+    let release = async |import: &str| {
+        drop(fs::remove_dir_all(app.workspace.path("app/assets")));
+        for number in 0..200_u8 {
+            let code = random_bytes((number + 10).into(), 6000 + 250 * usize::from(number));
+            let bundle = [import.as_bytes(), &code].concat();
+            app.workspace.write(&format!("app/assets/{}.js", blake3::hash(&bundle)), bundle);
+        }
+
+        let before = received_bytes(ops).await;
+        let counting = Proxy::start(fleet.port);
+        app.workspace.run(&format!("push app --wait 1m --url http://127.0.0.1:{}", counting.port));
+        app.assert_deployed("db");
+        (counting.request_bytes(), received_bytes(ops).await - before)
+    };
+    let saved = async || ops.metrics().await[r#"grapevine_patch_saved_bytes_total{transfer="download"}"#];
+
+    let first = release("1f0c9a3e").await;
+    let saved_before = saved().await;
+    let second = release("77b2d401").await;
+    assert!(second.0 < first.0 / 20 && second.1 < first.1 / 20.0, "uploaded and downloaded {second:?} of {first:?}");
+    assert!(saved().await - saved_before > 0.9 * first.1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +109,9 @@ async fn relay_passes_patches_on_after_deleting_the_old_version() {
     let mut fleet = Fleet::open(0, &[]);
     let relay = fleet.peer("relay", &[]);
     let mut late = fleet.peer("late", &["--peer", &relay.socket_addr().to_string()]);
-    let [one, two] = [1, 2].map(|stamp| stamped(stamp, 2 * MIB));
+    let [one, mut two] = [1, 2].map(|stamp| stamped(stamp, 2 * MIB));
+    // These chunks need moved ranges, and the others do not.
+    two[..MIB].rotate_left(MIB / 2);
     let old = fleet.upload("app", &one).await;
     for machine in [&relay, &late] {
         machine.wait_for_file(&old, &one);

@@ -53,5 +53,8 @@ pub struct ListedFile<'a> {
 pub struct CandidateOut {
     #[serde(flatten)]
     pub published: PublishOut,
+    /// Never null.
+    // Client generators can merge it with the field of `PublishOut` only if both have the same type.
+    #[schema(value_type = Option<StagesOut>, required = true)]
     pub stages: StagesOut,
 }

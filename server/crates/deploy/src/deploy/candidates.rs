@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::rollout::participant::{Orders, Pacing, Participant};
+use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
-use grapevine_control::wire::turn::PolicyRecord;
+use grapevine_control::wire::turn::{PolicyRecord, TurnOrder};
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::signed::{Signature, SignedUpdate};
@@ -15,6 +16,7 @@ use shared::wire::status::{MAX_ITEMS, NameKey, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
+use crate::deploy::incumbent::Incumbent;
 use crate::deploy::sequence::host::{Goal, RoomRequest, Wanted};
 
 #[derive(Debug, Default)]
@@ -39,6 +41,7 @@ struct Named {
     is_listed: bool,
     /// The live files that have the name. IDs sort by age.
     files: BTreeMap<FileId, Candidate>,
+    incumbent: Incumbent,
     /// The latest result of each deployment of the name, except those that are ending.
     outcomes: BTreeMap<usize, Option<Outcome>>,
     /// How often a server has asked for a retry, and the version that it last named.
@@ -127,6 +130,9 @@ impl Candidates {
 
     /// Removes a deployment that has ended.
     pub(super) fn remove(&mut self, index: usize) {
+        if let Some(named) = self.deployments.get(&index).and_then(|name| self.names.get_mut(name)) {
+            named.incumbent.files.remove(&index);
+        }
         if let Some(name) =
             self.deployments.remove(&index).filter(|name| self.deployments.values().all(|it| it != name))
         {
@@ -164,15 +170,35 @@ impl Candidates {
         let was_listed = former.is_some();
         if let Some(named) = former {
             named.files.remove(&update.file);
+            named.incumbent.note_removal(update);
             named.wake();
         }
-        let Some(name) = name_of(update).filter(|_| !update.deleted) else { return was_listed };
+        let Some(name) = name_of(update) else { return was_listed };
         let Some(named) = self.names.get_mut(&name) else { return was_listed };
+        named.incumbent.note(update);
+        if update.deleted {
+            return was_listed;
+        }
+
         let candidate = Candidate { update: Arc::clone(update), publisher: None, blob_dir: None, is_stalled: false };
         named.files.insert(update.file.clone(), candidate);
         named.wake();
         self.files.insert(update.file.clone(), name);
         true
+    }
+
+    /// Records the file that a deployment runs.
+    pub(super) fn set_incumbent(&mut self, index: usize, file: &FileId) -> bool {
+        let before: Vec<_> = self.rivals(index).cloned().collect();
+        if let Some(named) = self.deployments.get(&index).and_then(|name| self.names.get_mut(name)) {
+            named.incumbent.files.insert(index, file.clone());
+        }
+
+        let has_changed = self.rivals(index).ne(&before);
+        if has_changed {
+            self.wake(index);
+        }
+        has_changed
     }
 
     pub(super) fn signed(&mut self, SignedUpdate { update, signature }: &SignedUpdate) -> bool {
@@ -388,6 +414,47 @@ impl Candidates {
         files.filter_map(move |update| Some((update, oldest?)))
     }
 
+    /// Returns the files of other servers that have a deployment's name, and may not take it over.
+    pub(super) fn rivals(&self, index: usize) -> impl Iterator<Item = &Arc<FileUpdate>> {
+        self.named(index).into_iter().flat_map(|named| self.rivals_of(named))
+    }
+
+    fn rivals_of<'a>(&'a self, named: &'a Named) -> impl Iterator<Item = &'a Arc<FileUpdate>> {
+        named.files.values().map(|it| &it.update).filter(|update| self.is_rival(named, update))
+    }
+
+    /// Where signatures are required, every server belongs to this fleet.
+    fn is_rival(&self, named: &Named, update: &FileUpdate) -> bool {
+        named.incumbent.excludes(update) && self.trust.accepts(&None)
+    }
+
+    /// Returns whether `request` is about a name under which `server` has a rival file. That server's policy, rollouts and
+    /// slots do not apply to what this machine runs.
+    pub(super) fn is_from_rival(&self, server: PeerId, request: &ToMachine) -> bool {
+        let is_about = |name: &QualifiedName| match request {
+            ToMachine::Offer(offer) | ToMachine::Admission(offer) | ToMachine::SetOffer { offer, .. } => {
+                name.matches(&offer.candidate.update)
+            }
+            ToMachine::End(end) => self.files.get(&end.file) == Some(name),
+            ToMachine::Grant(grant) => grant.names.contains(&name.key()),
+            ToMachine::Turn(TurnOrder { name: key, .. })
+            | ToMachine::Ties(key, ..)
+            | ToMachine::Settled(key, _)
+            | ToMachine::Policy(key, _)
+            | ToMachine::Unsettled(key, _) => *key == name.key(),
+            // Fleets that share a name probably share the names of their services too.
+            ToMachine::Restart(..) => true,
+            ToMachine::Hold(_)
+            | ToMachine::Drain(_)
+            | ToMachine::Retry { .. }
+            | ToMachine::Uploads(_)
+            | ToMachine::Welcome { .. }
+            | ToMachine::Sync(_)
+            | ToMachine::Refused { .. } => false,
+        };
+        self.names.iter().any(|(name, named)| self.rivals_of(named).any(|it| it.origin == server) && is_about(name))
+    }
+
     pub(super) fn deployments_of(&self, file: &FileId) -> impl Iterator<Item = usize> {
         let named = self.files.get(file).and_then(|name| self.names.get(name));
         named.into_iter().flat_map(|named| named.outcomes.keys().copied())
@@ -433,10 +500,11 @@ impl Candidates {
         self.names.get(self.deployments.get(&index)?)
     }
 
-    /// Omits unsigned files where signatures are required, so that a forged record cannot block a name. A file that
+    /// Omits rivals, and unsigned files where signatures are required, so that a forged record cannot block a name. A file that
     /// is waiting to be signed again keeps its place.
     fn counting<'a>(&'a self, named: &'a Named) -> impl Iterator<Item = &'a Candidate> {
         let files = named.is_listed.then(|| named.files.values()).into_iter().flatten();
+        let files = files.filter(|candidate| !self.is_rival(named, &candidate.update));
         files.filter(|candidate| candidate.publisher.is_some() || self.trust.accepts(&None))
     }
 
@@ -499,6 +567,56 @@ mod tests {
         assert_eq!((goal(&candidates).as_deref(), candidates.shadowed(0).count()), (Some("a"), 2));
         store(&mut candidates, "a", "other");
         assert_eq!((goal(&candidates).as_deref(), candidates.shadowed(0).count()), (Some("b"), 1));
+    }
+
+    fn publish(candidates: &mut Candidates, file: &str, server: u8, stamp: u64, deleted: bool) {
+        let origin = PeerId([server; 32]);
+        let bare = FileUpdate::injected(file.parse().unwrap(), Version(stamp), Stamp(stamp), origin);
+        let content = Some(ContentHash([1; 32]));
+        let update =
+            Arc::new(FileUpdate { name: "app".to_owned(), owner: "ci".parse().ok(), content, deleted, ..bare });
+        candidates.apply(&update);
+        candidates.stored(&update, &Path::new("blobs").into());
+    }
+
+    /// The machine runs the file `c` of server 1, and server 2 has the older `a`.
+    fn contested() -> Candidates {
+        let mut candidates = candidates(1);
+        publish(&mut candidates, "a", 2, 1, false);
+        publish(&mut candidates, "c", 1, 2, false);
+        candidates.set_incumbent(0, &"c".parse().unwrap());
+        candidates
+    }
+
+    #[test]
+    fn only_an_older_file_of_the_same_server_displaces_the_running_one() {
+        let mut candidates = contested();
+        publish(&mut candidates, "a", 2, 3, false);
+        assert_eq!(goal(&candidates).as_deref(), Some("c"));
+        publish(&mut candidates, "b", 1, 1, false);
+        assert_eq!(goal(&candidates).as_deref(), Some("b"));
+    }
+
+    #[test]
+    fn deleted_name_goes_to_the_server_that_pushes_next() {
+        for (file, server) in [("d", 1), ("a", 2)] {
+            let mut candidates = contested();
+            publish(&mut candidates, "c", 1, 3, true);
+            assert_eq!(goal(&candidates), None);
+            publish(&mut candidates, file, server, 4, false);
+            assert_eq!(goal(&candidates).as_deref(), Some(file));
+        }
+    }
+
+    #[test]
+    fn rival_server_cannot_lift_the_policy_of_the_contested_name() {
+        let candidates = contested();
+        let is_ignored = |server: u8, name: &str| {
+            let name = name.parse::<QualifiedName>().unwrap().key();
+            let order = ToMachine::Turn(TurnOrder { name, delay_ms: None, granted: 0 });
+            candidates.is_from_rival(PeerId([server; 32]), &order)
+        };
+        assert_eq!([is_ignored(2, "ci/app"), is_ignored(1, "ci/app"), is_ignored(2, "ci/other")], [true, false, false]);
     }
 
     /// Trusts only the certificate `[1]`.

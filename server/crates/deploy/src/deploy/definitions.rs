@@ -16,6 +16,7 @@ use crate::deploy::Deployer;
 use crate::deploy::ordering::Adoption;
 use crate::deploy::plan::obstacle;
 use crate::deploy::sequence::host::Report;
+use crate::deploy::status::Warning;
 use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
 
@@ -146,9 +147,14 @@ impl Deployer {
 
     async fn check_configuration(&self, release: PathBuf) -> Result<(), String> {
         let sources = self.sources.lock().await;
-        let Definitions { mut problems, .. } = self.read(Some(release.clone()), sources.local.clone()).await?;
-        let reader = self.options.reader.clone();
-        problems.extend(self.blocking(move || Ok(reader.and_then(|it| it.find_misplaced(&release)))).await?);
+        let Definitions { targets, mut problems } = self.read(Some(release.clone()), sources.local.clone()).await?;
+
+        // Earlier releases accepted misplaced files, so one is a fault only if it may be what has dropped a deployment.
+        let is_dropped = |it: &Target| it.removal.is_none() && !targets.iter().any(|new| new.is_same(it));
+        if self.statuses.lock().defined.iter().any(is_dropped) {
+            let reader = self.options.reader.clone();
+            problems.extend(self.blocking(move || Ok(reader.and_then(|it| it.find_misplaced(&release)))).await?);
+        }
         if !problems.is_empty() {
             return Err(problems.join("\n"));
         }
@@ -163,6 +169,13 @@ impl Deployer {
     /// Applies the fleet configuration that has just been linked.
     pub(super) async fn apply_configuration(self: &Arc<Self>) -> Result<(), String> {
         let sources = self.sources.lock().await;
+        if let Some(own) = sources.local.iter().find(|target| target.source == Source::ConfigFrom) {
+            let reader = self.options.reader.clone();
+            let link = own.deployment.path.clone();
+            let misplaced = self.blocking(move || Ok(reader.and_then(|it| it.find_misplaced(&link)))).await?;
+            self.report_warning(own, Warning::MisplacedFile, misplaced);
+        }
+
         let definitions = self.read(None, sources.local.clone()).await?;
         {
             let mut statuses = self.statuses.lock();

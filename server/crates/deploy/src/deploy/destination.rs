@@ -1,9 +1,11 @@
 //! Gives a download the disk and the kept releases of its deployment. All functions block.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use grapevine_tree::unpack::kept::Kept;
 
+use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::releases::{linked_path, load_kept, placed_root, releases_in, releases_path};
 use crate::deploy::target::Target;
 
@@ -13,16 +15,26 @@ pub struct Destination {
     pub has_hard_links: bool,
     /// The space that a copy of its large files must leave for the next download.
     pub reserve_bytes: u64,
+    pub early_copies: Arc<EarlyCopies>,
 }
 
 impl Destination {
-    pub(super) fn of(target: &Target, reserve_bytes: u64) -> Self {
-        Self { link: target.deployment.path.clone(), has_hard_links: target.has_hard_links, reserve_bytes }
+    pub(super) fn of(target: &Target, reserve_bytes: u64, early_copies: Arc<EarlyCopies>) -> Self {
+        Self {
+            link: target.deployment.path.clone(),
+            has_hard_links: target.has_hard_links,
+            reserve_bytes,
+            early_copies,
+        }
     }
 
     /// Returns a directory on the disk of the releases.
     pub fn dir(&self) -> &Path {
         self.link.parent().unwrap_or(&self.link)
+    }
+
+    pub fn releases_dir(&self) -> PathBuf {
+        releases_path(&self.link)
     }
 
     pub fn placed_root(&self) -> PathBuf {

@@ -1,4 +1,4 @@
-//! Deletes old releases, and logs the files in them that were not published. All functions block.
+//! Deletes old releases or clears them for reuse, and logs the files in them that were not published. All functions block.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -8,11 +8,14 @@ use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
 use grapevine_control::wire::deploy_state::State;
+use grapevine_storage::blobs::free_name;
 use grapevine_tree::remove::{remove_tree, remove_tree_with};
+use grapevine_tree::unpack::additions::set_aside;
 use grapevine_tree::unpack::inventory::Inventory;
+use shared::content::tree_index::Listing;
 use shared::format::{counted, printable};
 use shared::wire::deployment::Release;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::{
@@ -21,6 +24,7 @@ use crate::deploy::releases::{
 };
 use crate::deploy::seeds::unseed;
 use crate::deploy::shared_review::omitted_path;
+use crate::deploy::target::Target;
 
 /// Number of paths that the log lists for one release.
 const MAX_LISTED: usize = 100;
@@ -61,6 +65,37 @@ impl Releases {
     pub(super) fn delete_release(&self, release: &Path) {
         delete(release, &placed_inodes(&placed_root(self.link())));
     }
+}
+
+/// Moves what the machine has added to `release` to its displaced files. Returns whether nothing of that remains.
+pub(super) fn set_aside_additions(release: &Path, listing: &Listing, target: &Target) -> bool {
+    let destination = free_name(&displaced_path(release).join("added"));
+    // A process that still runs there must keep its files.
+    let is_vacant = !Releases::vacant(vec![release.to_owned()]).is_empty();
+    let mut paths = Vec::new();
+    let mut total = 0;
+    let result = set_aside(listing, release, &target.shared, is_vacant.then_some(destination.as_path()), |path| {
+        total += 1;
+        if paths.len() < MAX_LISTED {
+            paths.push(path.display().to_string());
+        }
+    });
+
+    if total > 0 {
+        paths.sort();
+        let more = if total > MAX_LISTED as u64 { ", …" } else { "" };
+        warn!(
+            "[Deploy] set aside {} that the machine had added to the retained release, in {}: {}{more}; list paths to \
+             keep in `shared`",
+            counted(total, "path"),
+            destination.display(),
+            printable(&paths.join(", "))
+        );
+    }
+    if let Err(error) = &result {
+        info!("[Deploy] failed to set aside what was added to {} ({error}); unpacking again", release.display());
+    }
+    result.is_ok()
 }
 
 /// Returns the inode of each link that a blob has to a placed file.
@@ -110,7 +145,12 @@ fn delete(release: &Path, placed: &[u64]) {
             counted(total, "file")
         );
     }
-    match result.and_then(|()| remove_tree(&displaced_path(release))) {
+
+    let displaced = displaced_path(release);
+    if result.is_ok() && displaced.exists() {
+        warn!("[Deploy] deleting the files that were set aside in {}, with their release", displaced.display());
+    }
+    match result.and_then(|()| remove_tree(&displaced)) {
         Ok(()) => drop(fs::remove_file(inventory_path(release))),
         Err(error) => warn!("[Deploy] failed to delete all of the old release {}: {error}", release.display()),
     }

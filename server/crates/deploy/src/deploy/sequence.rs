@@ -116,6 +116,7 @@ impl<H: Host> Sequence<H> {
                 Next::Undrain => Box::pin(self.undrain()).await,
                 Next::Resume => self.resume_service(),
                 Next::Finish => self.finish(),
+                Next::Wait(_) if self.is_stranded() => self.give_up(),
                 Next::Wait(wait) => {
                     self.ask(&wait);
                     let ended = self.take_leave();

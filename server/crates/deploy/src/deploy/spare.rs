@@ -24,7 +24,7 @@ use crate::deploy::error::DeployError;
 use crate::deploy::releases::{
     Releases, create_private, index_path, load_index, load_kept, releases_in, scratch_path, spare_path,
 };
-use crate::deploy::room::Room;
+use crate::deploy::room::{Room, Space};
 use crate::deploy::seeds::unseed;
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::target::Target;
@@ -80,12 +80,13 @@ impl Releases {
         let live = live.and_then(|live| load_kept(&live));
         let is_worthwhile = |live: &Kept| {
             let size_bytes = live.index.manifest.size_bytes();
-            let is_large =
-                size_bytes >= MIN_COPIED_BYTES || live.index.listing.entries().nth(MIN_COPIED_ENTRIES).is_some();
+            let entries = live.index.listing.entries().count();
+            let is_large = size_bytes >= MIN_COPIED_BYTES || entries > MIN_COPIED_ENTRIES;
             // The next version must fit too.
-            let needed_bytes = size_bytes.saturating_mul(if unused.is_empty() { 2 } else { 1 });
+            let copies = if unused.is_empty() { 2 } else { 1 };
+            let needed = Space { bytes: size_bytes.saturating_mul(copies), inodes: entries as u64 * copies };
             is_large
-                && room.check(self.path(), needed_bytes).is_ok()
+                && room.check(self.path(), needed).is_ok()
                 && previous.is_some_and(|it| spare::is_worthwhile(&live.index.listing, &live.dir, &self.dir(&it)))
         };
         let has_content = |goal: &Goal| live.as_ref().is_some_and(|live| live.index.manifest.content() == goal.content);
@@ -108,7 +109,7 @@ impl Releases {
     fn link_spare(&self, Kept { dir, index }: &Kept, room: &Room) -> Result<(), DeployError> {
         if index.listing.entries().nth(MIN_LINKED_ENTRIES).is_some() {
             let dirs = index.listing.entries().filter(|listed| listed.entry.kind == Kind::Directory).count() as u64;
-            room.check(self.path(), dirs * DIRECTORY_BYTES)?;
+            room.check(self.path(), Space { bytes: dirs * DIRECTORY_BYTES, inodes: dirs })?;
             create_private(&spare_path(dir))?;
             skeleton::fill(&spare_path(dir), dir, &index.listing)?;
         }

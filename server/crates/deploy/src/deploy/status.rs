@@ -79,6 +79,7 @@ pub(super) enum Warning {
     OpenConnections,
     UnusedPort,
     DisabledUnit,
+    MisplacedFile,
 }
 
 impl Slot {
@@ -285,6 +286,7 @@ impl Statuses {
             (ConditionCode::Unhealthy, join(self.slots.values().filter_map(unhealthy))),
             (ConditionCode::SharedPath, join(found(ConditionCode::SharedPath))),
             (ConditionCode::Linked, join(found(ConditionCode::Linked))),
+            (ConditionCode::NameConflict, join(found(ConditionCode::NameConflict))),
             (
                 ConditionCode::ConfigInvalid,
                 join(self.config_problem.iter().cloned().chain(found(ConditionCode::ConfigInvalid))),

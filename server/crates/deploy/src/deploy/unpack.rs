@@ -13,17 +13,18 @@ use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::kept::is_intact;
 use grapevine_tree::{TreeError, clones};
 use shared::content::tree_index::{Listing, TreeIndex};
-use shared::format::bytes;
+use shared::format::{bytes, counted};
 use shared::wire::deployment::{Attributes, Release};
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
+use crate::deploy::prune::set_aside_additions;
 use crate::deploy::releases::{
     Releases, create_private, index_path, inventory_path, linked_path, linked_release, load_index, load_inventory,
-    load_kept, placed_root, spare_path,
+    load_kept, placed_root, releases_path, spare_path,
 };
 use crate::deploy::repair::written_by;
-use crate::deploy::room::{Room, unlinked_bytes};
+use crate::deploy::room::{Room, Space, unlinked_bytes};
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::target::Target;
 use crate::stored_blob;
@@ -42,7 +43,7 @@ enum Copies {
     Fit,
     /// With the space that they need, unless the deployment asks for hard links.
     Omitted {
-        needed_bytes: Option<u64>,
+        needed: Option<Space>,
     },
 }
 
@@ -102,10 +103,12 @@ impl Releases {
             create_private(&path)?;
         }
         drop(spare);
-        if let Copies::Omitted { needed_bytes } = copies {
-            fs::write(linked_path(&path), needed_bytes.map(bytes).unwrap_or_default())?;
+        if let Copies::Omitted { needed } = copies {
+            let describe = |it: Space| format!("{} and {}", counted(it.inodes, "inode"), bytes(it.bytes));
+            fs::write(linked_path(&path), needed.map(describe).unwrap_or_default())?;
         }
-        let listing = plan.unpack_release(&path, reuse)?;
+        let early_copies = blob.manifest().map(|it| room.early_copies.take(it.name(), &releases_path(self.link())));
+        let listing = plan.with_early_copies(early_copies.unwrap_or_default()).unpack_release(&path, reuse)?;
         if let Some(index) = blob.manifest().and_then(|manifest| TreeIndex::encode(manifest, &listing)) {
             match reuse {
                 // Without it, the next version only reads more.
@@ -121,28 +124,29 @@ impl Releases {
     /// Makes room for copies, or else for hard links.
     fn make_room(
         &self,
-        DiskCost { written_bytes, reused_bytes, has_large_file }: DiskCost,
+        DiskCost { written_bytes, reused_bytes, entries, linkable_entries, has_large_file }: DiskCost,
         base: Option<&Path>,
         target: &Target,
         room: &Room,
         terms: Terms,
     ) -> Result<Copies, DeployError> {
-        if clones::are_supported(self.path()) {
-            return room.make(self, written_bytes, None).map(|()| Copies::Fit);
-        }
-        let reserve_bytes = if has_large_file { terms.reserve_bytes } else { 0 };
-        let mut needed_bytes = written_bytes + reused_bytes + reserve_bytes;
-        if !(target.has_hard_links && terms.is_repairable) {
-            if reserve_bytes > 0 && room.check(self.path(), needed_bytes).is_err() {
+        let has_clones = clones::are_supported(self.path());
+        let copied_bytes = if has_clones { 0 } else { reused_bytes };
+        let reserve_bytes = if has_large_file && !has_clones { terms.reserve_bytes } else { 0 };
+        let mut needed = Space { bytes: written_bytes + copied_bytes + reserve_bytes, inodes: entries };
+
+        if has_clones || !(target.has_hard_links && terms.is_repairable) {
+            if reserve_bytes > 0 && room.check(self.path(), Space::of_bytes(needed.bytes)).is_err() {
                 // The base can make way for that download.
-                needed_bytes -= base.map_or(0, unlinked_bytes).min(reserve_bytes);
+                needed.bytes -= base.map_or(0, unlinked_bytes).min(reserve_bytes);
             }
-            if room.make(self, needed_bytes, None).is_ok() {
+            if room.make(self, needed, None).is_ok() {
                 return Ok(Copies::Fit);
             }
         }
-        room.make(self, written_bytes, None)?;
-        Ok(Copies::Omitted { needed_bytes: (!target.has_hard_links).then_some(needed_bytes) })
+
+        room.make(self, Space { bytes: written_bytes, inodes: entries - linkable_entries }, None)?;
+        Ok(Copies::Omitted { needed: (!target.has_hard_links).then_some(needed) })
     }
 
     /// Says why the linked release has hard links, unless the deployment asks for them.
@@ -158,7 +162,8 @@ impl Releases {
         ))
     }
 
-    /// Takes up a retained release for `goal`, which has its content, unless a published entry has changed.
+    /// Takes up a retained release for `goal`, which has its content, unless a published entry has changed. Like a
+    /// new release, it then has only what was published, and links to the shared data.
     pub(super) fn revive(&self, release: &Release, goal: &Goal, target: &Target) -> Option<Unpacked> {
         drop(self.lock_spare());
         let dir = self.dir(release);
@@ -166,7 +171,8 @@ impl Releases {
         let unpacked = Unpacked { release: goal.label(release.clone()), listing, is_reachable: true };
         // A path may have become shared since, and have data of its own.
         let is_linked = |path| dir.join(path).symlink_metadata().ok().is_none_or(|found| found.is_symlink());
-        (target.shared.iter().all(is_linked) && !self.is_stale(&unpacked, target)).then_some(unpacked)
+        let is_unchanged = target.shared.iter().all(is_linked) && !self.is_stale(&unpacked, target);
+        (is_unchanged && set_aside_additions(&dir, &unpacked.listing, target)).then_some(unpacked)
     }
 
     pub(super) fn is_stale(&self, unpacked: &Unpacked, target: &Target) -> bool {
@@ -216,7 +222,7 @@ impl Releases {
         target: &Target,
         room: &Room,
     ) -> Result<Option<Drift>, DeployError> {
-        if !target.has_hard_links && room.check(self.path(), goal.update.size_bytes / 2).is_err() {
+        if !target.has_hard_links && room.check(self.path(), Space::of_bytes(goal.update.size_bytes / 2)).is_err() {
             self.delete_spare();
         }
         let blob = directory::open(goal.blob_dir()?, goal.content).map_err(io::Error::from)?;
@@ -242,7 +248,7 @@ impl Releases {
         }
         // The blob gets a file of its own while a source still has the data.
         let edited_bytes = blob.changed_files().map(|placed| placed.record().size_bytes).sum();
-        if drift.is_some() && edited_bytes > 0 && room.check(self.path(), edited_bytes).is_ok() {
+        if drift.is_some() && edited_bytes > 0 && room.check(self.path(), Space::of_bytes(edited_bytes)).is_ok() {
             drop(goal.read(|blob| Ok(blob.verify_changed()?)));
         }
         Ok(drift)

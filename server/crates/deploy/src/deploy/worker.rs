@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::deploy::error::{DeployError, command_message};
 use crate::deploy::releases::{Releases, linked_release, shared_path};
-use crate::deploy::room::Room;
+use crate::deploy::room::{Room, Space};
 use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::{Member, Sequence};
 use crate::deploy::shared_paths::relocation::inherit;
@@ -237,7 +237,6 @@ impl Host for Worker {
     }
 
     async fn observe(&self) -> Link {
-        self.deployer.report_duplicates(self.index);
         let link = self.target.deployment.path.clone();
         self.deployer.blocking(move || Ok(symlinks::observe(&link))).await.unwrap_or_else(Link::Unmanaged)
     }
@@ -252,7 +251,13 @@ impl Host for Worker {
             let releases = room.open(&target.deployment.path)?;
             Ok((releases.load()?, releases.link_problem(&target), releases))
         };
-        let (state, problem, releases) = self.deployer.blocking(open).await?;
+        let opened = self.deployer.blocking(open).await;
+        if let Ok((state, ..)) = &opened {
+            self.deployer.note_releases(self.index, &state.releases);
+        }
+        self.deployer.report_duplicates(self.index, self.target.name());
+
+        let (state, problem, releases) = opened?;
         *self.releases.lock() = Some(releases);
         self.deployer.report_problem(self.index, ConditionCode::Linked, problem);
         Ok(state)
@@ -321,6 +326,9 @@ impl Host for Worker {
         if matches!(task, Task::Swap(_) | Task::Prune(_)) {
             self.note_invocations().await;
         }
+        if let Task::Save(state) = &task {
+            self.deployer.note_releases(self.index, &state.releases);
+        }
 
         match task {
             Task::AwaitOrphan => {
@@ -333,7 +341,7 @@ impl Host for Worker {
             }
             Task::MakeRoom(RoomRequest { content, bytes, .. }) => {
                 let room = Arc::clone(&self.deployer.room);
-                self.on_disk(move |releases, _| room.make(releases, bytes, content)).await?;
+                self.on_disk(move |releases, _| room.make(releases, Space::of_bytes(bytes), content)).await?;
             }
             Task::Prune(None) => self.tidy().await?,
             // It would cost a search for damage that no command can have done.

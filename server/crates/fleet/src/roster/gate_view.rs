@@ -106,11 +106,21 @@ impl Roster {
                 is_draining: machine.is_draining() || (!machine.is_online() && machine.drain().is_some()),
                 keeps_slots: machine.slots.is_some(),
                 definitions: self.definitions(machine, &rejected),
-                report: machine.own_report().unwrap_or_else(|| Arc::new(self.convert_claims(machine, ledger))),
+                report: self.slot_report(machine, ledger),
             };
             view.machines.insert(*id, seen);
         }
         view
+    }
+
+    /// Leaves out the services that take their slots from another fleet's server.
+    fn slot_report(&self, machine: &Machine, ledger: &Ledger) -> Arc<SlotReport> {
+        let mut report = machine.own_report().unwrap_or_else(|| Arc::new(self.convert_claims(machine, ledger)));
+        let is_foreign = |it: &ServiceReport| it.names.iter().any(|it| self.follows_rival(machine, it.name));
+        if report.services.iter().any(is_foreign) {
+            Arc::make_mut(&mut report).services.retain(|it| !is_foreign(it));
+        }
+        report
     }
 
     /// Describes all machines that deploy the name, and those in `rollout` that are forgotten or no longer deploy it.
@@ -128,7 +138,7 @@ impl Roster {
 
         let readers = self.index.readers(file);
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.info.deployments.contains(&key)) {
-            let is_out = machine.is_out_of_service(key);
+            let is_out = machine.is_out_of_service(key) || self.follows_rival(machine, key);
             let is_draining = machine.is_draining();
             let may_change = (machine.is_held() && !machine.is_set_aside())
                 || (is_draining && !machine.is_held() && !machine.is_at_rest(key));

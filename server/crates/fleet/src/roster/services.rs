@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grapevine_base::names::name_key;
 use grapevine_control::rollout::services::{Services, declared_policy};
 use grapevine_control::wire::ability::Ability;
+use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::service::{Presence, ServiceOut};
@@ -15,6 +16,7 @@ use shared::format::{listed, printable};
 use shared::ids::FileId;
 use shared::wire::directory;
 use shared::wire::status::NameKey;
+use shared::wire::update::FileUpdate;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
@@ -82,9 +84,20 @@ impl Roster {
         Declared { names: names.into_iter().cloned().collect(), policy: declared_policy(&records), is_configuration }
     }
 
+    /// Returns the oldest file with the name. Another server's unsigned file comes last, because this one's machines ignore it.
     pub(crate) fn file_of(&self, name: NameKey) -> Option<&FileId> {
+        let is_foreign = |it: &FileUpdate| it.origin != self.server && self.index.signed_version(&it.file).is_none();
         let named = self.index.named(name).filter_map(|position| self.index.latest_at(position));
-        named.filter(|update| !update.deleted).map(|update| &update.file).min()
+        named.filter(|it| !it.deleted).map(|it| (is_foreign(it), &it.file)).min().map(|(_, file)| file)
+    }
+
+    /// Returns whether `machine` stays with another server's file under `name`. It then ignores this server's offers and grants, so
+    /// nothing may wait for it.
+    pub(crate) fn follows_rival(&self, machine: &Machine, name: NameKey) -> bool {
+        let origin = |file: &FileId| Some(self.index.latest(file)?.origin);
+        let running = || origin(&machine.records.get(&name)?.runs.as_ref()?.file);
+        machine.has_condition(ConditionCode::NameConflict)
+            && running().zip(self.file_of(name).and_then(origin)).is_some_and(|(running, own)| running != own)
     }
 
     /// Tells the machines whether the names in their `after` have a rollout that is open or aborted.

@@ -40,6 +40,7 @@ impl Roster {
         self.machines
             .iter()
             .filter(move |(_, it)| it.info.deployments.contains(&key) && it.exclusion(readers).is_none())
+            .filter(move |(_, it)| !self.follows_rival(it, key))
     }
 
     /// Returns the names of the online machines that will take a candidate only when it is promoted. Omits the

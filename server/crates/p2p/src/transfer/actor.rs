@@ -30,6 +30,7 @@ use crate::transfer::actor::connections::{Connections, is_excluded};
 use crate::transfer::actor::downloads::Commits;
 use crate::transfer::actor::jobs::Jobs;
 use crate::transfer::actor::maintenance::Maintenance;
+use crate::transfer::actor::placing::Copiers;
 use crate::transfer::actor::planning::Schedule;
 use crate::transfer::actor::prefetch::AnnouncedUploads;
 use crate::transfer::actor::reachability::Reachability;
@@ -105,6 +106,7 @@ pub(super) struct Actor {
     already_stored: Vec<Purpose>,
     jobs: Jobs,
     commits: Commits,
+    copiers: Copiers,
     maintenance: Maintenance,
     space: Space,
 }
@@ -161,6 +163,7 @@ impl Actor {
             progress: Progress::default(),
             already_stored: Vec::new(),
             commits: Commits::default(),
+            copiers: Copiers::default(),
             maintenance: Maintenance::new(now),
             space: Space::default(),
         }
@@ -347,9 +350,7 @@ impl Actor {
                         self.fetcher.set_patching(source, received.transferred_bytes <= small_bytes);
                         self.announcer.add_chunks(received.manifest, run, now);
                     }
-                    if self.blobs.activity(received.manifest).awaited_chunk == Some(received.number) {
-                        self.place_arrived(received.manifest);
-                    }
+                    self.place_after(received.manifest, received.number);
                     self.checkpoint_after(received.manifest, received.number);
                     if let Some(link) = self.links.get(&source) {
                         self.progress.record(received.manifest, link.peer, received.transferred_bytes);

@@ -127,8 +127,12 @@ impl BlobFile {
     /// Reads exactly `len_bytes` bytes at `offset`. Blocking.
     pub(super) fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(len_bytes).unwrap_or_default()];
-        self.blob.read().read_exact_at(&mut bytes, offset)?;
+        self.read_into(&mut bytes, offset)?;
         Ok(bytes)
+    }
+
+    pub(super) fn read_into(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.blob.read().read_exact_at(buffer, offset)
     }
 
     /// Writes a verified chunk unless it is already present. Blocking.

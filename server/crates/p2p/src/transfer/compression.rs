@@ -28,22 +28,24 @@ thread_local! {
 pub(super) struct Compression {
     alone: Pacing,
     patches: Pacing,
+    /// Counts only the chunks whose aligned patch is large.
+    pub(super) searches: Pacing,
 }
 
 /// From the second failure in a row, each doubles the pause before the next attempt.
 #[derive(Debug, Default)]
-struct Pacing {
+pub(super) struct Pacing {
     next_pause_chunks: u32,
     paused_chunks_left: u32,
 }
 
 impl Pacing {
-    fn is_due(&self) -> bool {
+    pub(super) fn is_due(&self) -> bool {
         self.paused_chunks_left == 0
     }
 
     /// Counts a chunk. During a pause, its result is ignored.
-    fn record(&mut self, is_success: bool) {
+    pub(super) fn record(&mut self, is_success: bool) {
         if !self.is_due() {
             return self.skip(1);
         }
@@ -69,12 +71,16 @@ impl Compression {
 
     pub(super) fn resume_patches(&mut self) {
         self.patches = Pacing::default();
+        self.searches = Pacing::default();
+    }
+
+    pub(super) fn is_patch_due(&self) -> bool {
+        self.patches.is_due()
     }
 
     /// Returns the chunk's smallest form and whether that is a patch, unless it would save too little.
-    pub(super) fn attempt(&mut self, chunk: &[u8], base: impl FnOnce() -> Option<Vec<u8>>) -> Option<(Vec<u8>, bool)> {
+    pub(super) fn attempt(&mut self, chunk: &[u8], patch: Option<Vec<u8>>) -> Option<(Vec<u8>, bool)> {
         let saves = |bytes: &[u8], of: usize, divisor: usize| bytes.len() < of - of / divisor;
-        let patch = self.patches.is_due().then(|| make_patch(chunk, &base()?)).flatten();
         let is_small = patch.as_ref().is_some_and(|patch| patch.len() <= chunk.len() / SMALL_PATCH_DIVISOR as usize);
         let compress = || COMPRESSOR.with_borrow_mut(|compressor| compressor.as_mut()?.compress(chunk).ok());
         let compressed = (self.alone.is_due() && !is_small).then(compress).flatten();
@@ -90,7 +96,7 @@ impl Compression {
     }
 }
 
-fn make_patch(chunk: &[u8], base: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn make_patch(chunk: &[u8], base: &[u8]) -> Option<Vec<u8>> {
     let mut context = CCtx::try_create()?;
     context.set_parameter(CParameter::CompressionLevel(PATCH_LEVEL)).ok()?;
     // The level's own window and tables are too small for the chunks of large blobs.
@@ -132,7 +138,7 @@ mod tests {
     #[test]
     fn output_is_bounded_by_the_chunk_size() {
         let chunk = vec![7; 1 << 20];
-        let (compressed, _) = Compression::default().attempt(&chunk, || None).unwrap();
+        let (compressed, _) = Compression::default().attempt(&chunk, None).unwrap();
         assert_eq!(decompress(&compressed, 1 << 20), Some(chunk));
         assert_eq!(decompress(&compressed, (1 << 20) - 1), None);
         assert_eq!(decompress(&compressed.repeat(2), 1 << 20), None);
@@ -146,7 +152,7 @@ mod tests {
             let base = [&0xEC30_A437_u32.to_le_bytes()[..], &noise(1, len + (384 << 10))].concat();
             let mut chunk = base[200_000..][..len].to_vec();
             chunk.iter_mut().step_by(1000).for_each(|byte| *byte = !*byte);
-            let (patch, is_patch) = Compression::default().attempt(&chunk, || Some(base.clone())).unwrap();
+            let (patch, is_patch) = Compression::default().attempt(&chunk, make_patch(&chunk, &base)).unwrap();
             assert!(is_patch && patch.len() < len / 50, "{} of {len}", patch.len());
             let max_bytes = u32::try_from(len).unwrap();
             assert!(apply_patch(&patch, &base, max_bytes) == Some(chunk));
@@ -159,7 +165,7 @@ mod tests {
         let mut compression = Compression::default();
         let mut pause_after = |chunk: &[u8]| {
             compression.record_uncompressed(compression.chunks_until_attempt(false));
-            compression.attempt(chunk, || None);
+            compression.attempt(chunk, None);
             compression.chunks_until_attempt(false)
         };
         assert_eq!([(); 8].map(|()| pause_after(&noise(0, 4096))), [0, 1, 2, 4, 8, 16, 32, 32]);
@@ -172,11 +178,9 @@ mod tests {
         let mut compression = Compression::default();
         let mut reads = 0;
         for _ in 0..200 {
-            let base = || {
-                reads += 1;
-                Some(noise(1, 8192))
-            };
-            assert!(compression.attempt(&text, base).is_some());
+            let patch = compression.is_patch_due().then(|| make_patch(&text, &noise(1, 8192))).flatten();
+            reads += usize::from(patch.is_some());
+            assert!(compression.attempt(&text, patch).is_some());
         }
         assert!(reads < 15, "{reads}");
     }

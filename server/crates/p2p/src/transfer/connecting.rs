@@ -15,7 +15,8 @@ use shared::content::io::SourceId;
 use shared::ids::PeerId;
 use shared::wire::content::frame::encode;
 use shared::wire::content::{
-    ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, HAS_LARGE_WINDOW, IS_STORE, SENDS_PATCHES,
+    ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, HAS_LARGE_WINDOW, IS_STORE, SENDS_MOVED_RANGES,
+    SENDS_PATCHES,
 };
 use shared::wire::zone::ZoneId;
 use tokio::sync::mpsc;
@@ -104,7 +105,7 @@ impl Context {
     fn features(&self, peer: PeerId) -> ContentMessage {
         let shared = &self.inventory.blob_dir.shared_blobs;
         let uplink = &shared.uplink;
-        let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD | SENDS_PATCHES };
+        let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD | SENDS_PATCHES | SENDS_MOVED_RANGES };
         let store = if uplink.is_store_for(self.hello.peer, peer) { IS_STORE } else { 0 };
         ContentMessage::Features { bits: zstd | store | HAS_LARGE_WINDOW | ZoneId::to_bits(shared.zoning().id()) }
     }

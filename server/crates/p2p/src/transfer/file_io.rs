@@ -2,17 +2,16 @@
 
 use std::fs::File;
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt as _;
 
-use rustix::fs::{Advice, copy_file_range, fadvise};
+use grapevine_base::os;
 use rustix::io::Errno;
 
 /// Copies `len_bytes` between two files at the given offsets. File systems with reflinks share the blocks.
 pub(super) fn copy_range(source: &File, from: u64, target: &File, to: u64, len_bytes: u32) -> io::Result<()> {
     let len = len_bytes as usize;
     let (mut read_at, mut write_at) = (from, to);
-    if copy_file_range(source, Some(&mut read_at), target, Some(&mut write_at), len) == Ok(len) {
+    if os::copy_range(source, &mut read_at, target, &mut write_at, len) == Ok(len) {
         return Ok(());
     }
     // Lack of support shows as one of many error codes, or as a short count. A real error recurs here.
@@ -24,9 +23,9 @@ pub(super) fn copy_range(source: &File, from: u64, target: &File, to: u64, len_b
 /// Reads a byte range from the disk rather than the page cache, and does not leave it in the cache.
 pub(super) fn read_uncached(file: &File, offset: u64, len_bytes: u32) -> io::Result<Vec<u8>> {
     // Only advice: the read works without it.
-    let evict = || fadvise(file, offset, NonZeroU64::new(len_bytes.into()), Advice::DontNeed).unwrap_or_default();
+    let evict = || os::evict(file, offset, len_bytes.into()).unwrap_or_default();
     // Read-ahead would be evicted before its use.
-    fadvise(file, 0, None, Advice::Random).unwrap_or_default();
+    os::disable_read_ahead(file).unwrap_or_default();
     let mut bytes = vec![0; len_bytes as usize];
     evict();
     file.read_exact_at(&mut bytes, offset)?;
@@ -37,7 +36,8 @@ pub(super) fn read_uncached(file: &File, offset: u64, len_bytes: u32) -> io::Res
 /// Whether a read failed because the data is lost: truncation, a bad sector or a file system checksum error.
 pub(super) fn is_data_loss(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
-        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+        || Errno::from_io_error(error)
+            .is_some_and(|code| matches!(code, Errno::IO | Errno::BADMSG) || os::is_corruption(code))
 }
 
 #[cfg(test)]

@@ -115,8 +115,9 @@ impl LocalBlob {
     pub(super) fn base(&self, chunk: u32) -> Option<(Base, Arc<BlobFile>)> {
         let old = self.old.lock();
         let OldVersion { blob, anchors } = old.as_ref()?;
-        let base = Base::choose(&self.manifest.chunk(chunk)?, self.manifest.size_bytes(), &blob.manifest, anchors)?;
-        Some((base, Arc::clone(&blob.file)))
+        let chunk = self.manifest.chunk(chunk)?;
+        let base = Base::choose(&chunk, self.manifest.size_bytes(), &blob.manifest, anchors)?;
+        Some((base.with_moves(&blob.manifest, chunk.hash), Arc::clone(&blob.file)))
     }
 
     /// Ends the use of patches, and closes the previous version so that deleting it frees its space. Returns whether it

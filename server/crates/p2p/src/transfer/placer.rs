@@ -62,9 +62,17 @@ pub(super) enum Finish {
 }
 
 #[derive(Debug, Clone)]
-struct LargeFile {
-    range: Range<u64>,
+pub(super) struct LargeFile {
+    pub(super) range: Range<u64>,
     entry: u64,
+}
+
+#[derive(Debug)]
+pub(super) enum Found {
+    /// An entry, or the end of the archive.
+    Entry { large: Option<LargeFile>, next_header: Option<u64> },
+    /// The header is awaited, or else invalid.
+    Nothing(Option<Awaited>),
 }
 
 #[derive(Debug)]
@@ -121,18 +129,16 @@ impl Placer {
     /// Places the files whose headers have arrived. Stops at an invalid header, which a repair may yet replace.
     pub(super) fn advance(&mut self, file: &BlobFile, manifest: &Manifest) -> io::Result<Option<Awaited>> {
         while let Some(start) = self.next_header {
-            let mut reader = Arrived { file, manifest, position: 0, missing: None };
-            let parsed = parse(&mut reader, start);
-            if let Some(chunk) = reader.missing {
-                let is_urgent = start - self.files.last().map_or(0, |last| last.range.end) <= URGENT_BYTES;
-                return Ok(Some(Awaited { chunk, is_urgent }));
+            match find_large_file(file, manifest, start, self.files.last().map_or(0, |last| last.range.end)) {
+                Found::Nothing(awaited) => return Ok(awaited),
+                Found::Entry { large, next_header } => {
+                    if let Some(large) = large {
+                        self.place(file, manifest, &large, false)?;
+                        self.files.push(large);
+                    }
+                    self.next_header = next_header;
+                }
             }
-            let Some((large, next_header)) = parsed else { return Ok(None) };
-            if let Some(large) = large.filter(|large| large.range.end - large.range.start >= placed::MIN_BYTES) {
-                self.place(file, manifest, &large, false)?;
-                self.files.push(large);
-            }
-            self.next_header = next_header;
         }
         Ok(None)
     }
@@ -222,6 +228,18 @@ impl Placer {
         let dir = self.existing_dir(manifest).map_or_else(created, Ok);
         dir.inspect_err(|error| debug!(%error, "failed to create a directory in {}", root.display())).ok()
     }
+}
+
+/// Reads the header at `start` of a download, whose previous large file ends at `last_end`.
+pub(super) fn find_large_file(file: &BlobFile, manifest: &Manifest, start: u64, last_end: u64) -> Found {
+    let mut reader = Arrived { file, manifest, position: 0, missing: None };
+    let parsed = parse(&mut reader, start);
+    if let Some(chunk) = reader.missing {
+        return Found::Nothing(Some(Awaited { chunk, is_urgent: start - last_end <= URGENT_BYTES }));
+    }
+
+    let Some((large, next_header)) = parsed else { return Found::Nothing(None) };
+    Found::Entry { large: large.filter(|large| large.range.end - large.range.start >= placed::MIN_BYTES), next_header }
 }
 
 /// Returns the entry whose header is at `start`, and the start of the next. A blob that is no archive is one entry.

@@ -5,8 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_base::patch_savings;
 use shared::content::io::{RequestId, SourceId};
 use shared::content::manifest::ChunkLocation;
+use shared::content::moved::Moved;
 use shared::ids::ChunkHash;
 use shared::wire::content::{ContentMessage, Refusal, Run};
 use shared::wire::zone::ZoneId;
@@ -151,10 +153,13 @@ impl Reader {
     /// Like [`verify_and_store`], and keeps a valid patch for other peers.
     fn store_patched(&self, blob: &LocalBlob, number: u32, location: &ChunkLocation, patch: &[u8]) -> io::Result<bool> {
         let Some((base, file)) = blob.base(number) else { return Ok(false) };
-        let old = file.read(base.offset, base.len_bytes).ok();
-        let Some(bytes) = old.and_then(|old| apply_patch(patch, &old, location.len_bytes)) else { return Ok(false) };
+        let Some((moved, data)) = Moved::split(patch) else { return Ok(false) };
+        let old = moved.read_prefix(&base, |buffer, offset| file.read_into(buffer, offset)).ok();
+        let Some(bytes) = old.and_then(|old| apply_patch(data, &old, location.len_bytes)) else { return Ok(false) };
+
         let is_valid = verify_and_store(blob, number, location, &bytes)?;
         if is_valid {
+            patch_savings::DOWNLOADS.record(bytes.len(), patch.len());
             self.responder.inventory.blob_dir.shared_blobs.patches.remember((location.hash, base), patch);
         }
         Ok(is_valid)

@@ -11,7 +11,9 @@ use parking_lot::Mutex;
 use shared::content::io::{RequestId, SourceId};
 use shared::ids::{ClusterName, ManifestHash, PeerId};
 use shared::wire::content::frame::ContentError;
-use shared::wire::content::{Blob, ContentHello, ContentMessage, MAX_NEAR, MAX_REASON_BYTES, Near, Run, SENDS_PATCHES};
+use shared::wire::content::{
+    Blob, ContentHello, ContentMessage, MAX_NEAR, MAX_REASON_BYTES, Near, Run, SENDS_MOVED_RANGES, SENDS_PATCHES,
+};
 use shared::wire::peer::{MAJOR, MINOR};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -145,7 +147,11 @@ impl Link {
     /// Requests chunks of a blob that is being downloaded.
     pub(super) fn request_chunks(&self, request: RequestId, blob: Arc<LocalBlob>, chunks: Run, is_unsent_only: bool) {
         let manifest = blob.manifest.name();
-        let offer = |chunk| Some(Near { chunk, sums: Blob(blob.base(chunk)?.0.encode()) });
+        let offer = |chunk| {
+            let (base, _) = blob.base(chunk)?;
+            let base = if self.remote_features & SENDS_MOVED_RANGES == 0 { base.without_moves() } else { base };
+            Some(Near { chunk, sums: Blob(base.encode()) })
+        };
         let limit = if self.remote_features & SENDS_PATCHES == 0 { 0 } else { MAX_NEAR };
         let near: Vec<_> = (chunks.first..chunks.end()).take(limit).filter_map(offer).collect();
         let destination = Destination { blob, has_bases: !near.is_empty() };

@@ -19,6 +19,7 @@ use tokio::sync::mpsc::error::TryRecvError;
 
 use crate::transfer::compression::Compression;
 use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::patches::Search;
 use crate::transfer::responder::{OpenRequests, Response};
 use crate::transfer::session::{Features, LinkError};
 use crate::transfer::shared_blobs::SharedBlobs;
@@ -239,9 +240,15 @@ impl Writer {
             None if self.compression.chunks_until_attempt(base.is_some()) > 0 => return Ok(false),
             None => {
                 let bytes = source.read(location.offset, location.len_bytes)?;
-                let read_base =
-                    || base.and_then(|base| patches.read_base(&self.shared_blobs.dirs(), &(location.hash, base)));
-                let smallest = self.compression.attempt(&bytes, read_base);
+                let mut patch = None;
+                if let Some(base) = base.filter(|_| self.compression.is_patch_due()) {
+                    // A relay passes on the patches in which a store has found moved data.
+                    let search = Search { new: &source.blob.manifest, pacing: &mut self.compression.searches };
+                    let search = self.shared_blobs.uplink.has_store().then_some(search);
+                    patch = patches.encode(&self.shared_blobs.dirs(), &(location.hash, base), &bytes, search).await;
+                }
+
+                let smallest = self.compression.attempt(&bytes, patch);
                 let Some((compressed, is_patch)) = smallest else { return Ok(false) };
                 if let Some(base) = base.filter(|_| is_patch) {
                     patches.remember((location.hash, base), &compressed);

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use grapevine_base::os;
 use grapevine_blob::Blob;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, fstat, openat, readlinkat, statat};
 use shared::content::tree_index::Stamp;
@@ -103,7 +104,7 @@ impl Base {
 pub(super) fn has_metadata(found: &Stat, entry: &Entry, owner: Attributes) -> bool {
     FileType::from_raw_mode(found.st_mode).is_file()
         && u64::try_from(found.st_size) == Ok(entry.size_bytes())
-        && found.st_mode & 0o7777 == entry.mode
+        && os::permissions(found) == entry.mode
         && owner.uid.is_none_or(|uid| uid == found.st_uid)
         && owner.gid.is_none_or(|gid| gid == found.st_gid)
 }

@@ -25,6 +25,9 @@ pub struct DiskCost {
     pub written_bytes: u64,
     /// Of the files that exist already, if they are copied.
     pub reused_bytes: u64,
+    pub entries: u64,
+    /// Number of entries that can be hard links, which need no inode.
+    pub linkable_entries: u64,
     pub has_large_file: bool,
 }
 

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use grapevine_base::os;
 use rustix::fs::Stat;
 use shared::content::tree_index::{Entries, Listed, Listing, TreeIndex};
 use shared::wire::directory::{Kind, preamble};
@@ -99,8 +100,9 @@ pub fn is_intact(listing: &Listing, tree: &Path, ignored: &[impl AsRef<Path>]) -
     let mut base = Base::open(Some(tree));
     listing.entries().all(|Listed { entry, stamp, .. }| {
         base.advance(&entry);
-        let has_mode =
-            |found: &Stat| entry.kind != Kind::Directory || (found.st_mode ^ entry.mode) & OWNER_AND_GROUP == 0;
+        let has_mode = |found: &Stat| {
+            entry.kind != Kind::Directory || (os::permissions(found) ^ entry.mode) & OWNER_AND_GROUP == 0
+        };
         let path = Path::new(OsStr::from_bytes(&entry.path));
         let found = if entry.depth() == 0 { rustix::fs::lstat(tree).ok() } else { base.stat(&entry) };
         found.is_some_and(|found| Some(stamp::of(&found)) == stamp && has_mode(&found))

@@ -10,6 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
+use grapevine_base::os;
 use rustix::fs::{AtFlags, Stat, renameat, unlinkat};
 use shared::content::tree_index::{Listed, Listing, Stamp, seek};
 use shared::wire::deployment::Attributes;
@@ -107,7 +108,7 @@ pub fn repair(
         base.advance(entry);
         let found = damage.get(&entry.path).and_then(|inode| base.stat(entry).filter(|it| it.st_ino == *inode));
         let Some((found, dir)) = found.zip(base.parent(entry)) else { return Ok(()) };
-        let present = Entry { mode: found.st_mode & 0o7777, ..entry.clone() };
+        let present = Entry { mode: os::permissions(&found), ..entry.clone() };
         let harm = match base.has_same_entry(&present, Attributes::default(), &content.blob, offset) {
             true if has_metadata(&found, entry, content.owner()) => Harm::None,
             true => Harm::Metadata,

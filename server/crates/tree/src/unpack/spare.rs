@@ -1,7 +1,6 @@
 //! Prepares the next tree before its content is known, for a file system without clones. A *spare* has the directories of
 //! the live tree, and a separate copy of each unedited file, with the same modification time.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::time::SystemTime;
@@ -10,11 +9,11 @@ use rustix::fs::Stat;
 use shared::content::tree_index::{Listed, Listing};
 use shared::wire::directory::Kind;
 
+use crate::direct;
 use crate::error::TreeError;
 use crate::unpack::base::{Base, has_metadata};
 use crate::unpack::writer::Writer;
 use crate::unpack::{Plan, stamp};
-use crate::{direct, open_files};
 
 /// Returns whether `previous` has most of the data of `live` too. A spare is of no use for content that changes wholly.
 pub fn is_worthwhile(listing: &Listing, live: &Path, previous: &Path) -> bool {
@@ -32,7 +31,7 @@ pub fn is_worthwhile(listing: &Listing, live: &Path, previous: &Path) -> bool {
 
 impl Plan<'_> {
     /// Fills the empty directory `spare` for the tree `live`, which has this plan's content as `listing`, and syncs the files.
-    /// Moves those of the plan's earlier tree that nothing has changed since `unpacked`. Copies the others until
+    /// Moves the closed files of the plan's earlier tree that nothing has changed since `unpacked`. Copies the others until
     /// `is_urgent`, because an incomplete spare is valid too. Internal.
     #[doc(hidden)]
     pub fn fill_spare(
@@ -64,10 +63,15 @@ impl Plan<'_> {
             };
             let is_moved = donor.stat(entry).is_some_and(is_copy)
                 && donor.parent(entry).is_some_and(|dir| writer.take(entry, dir));
-            if is_moved && Some(stamp::of(&writer.stat(entry)?)) != listed.stamp {
+            if is_moved {
+                // A process that has outlived the earlier tree must not write to a later one. After the move, it cannot
+                // open the file again, and the stamp shows what it wrote before closing it.
+                if writer.is_closed(entry) && Some(stamp::of(&writer.stat(entry)?)) == listed.stamp {
+                    continue;
+                }
                 writer.remove(entry)?;
             }
-            if is_moved || is_urgent() {
+            if is_urgent() {
                 continue;
             }
             let file = writer.create(entry)?;
@@ -82,10 +86,6 @@ impl Plan<'_> {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => writer.remove(entry)?,
                 Err(error) => return Err(TreeError::io("write", spare)(error)),
             }
-        }
-        // A process that has outlived the earlier tree must not write to a later one.
-        for path in self.base.and(spare.file_name()).map(open_files::below).unwrap_or_default() {
-            drop(fs::remove_file(spare.join(path)));
         }
         writer.sync_rest()
     }

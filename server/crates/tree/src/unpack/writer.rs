@@ -10,10 +10,10 @@ use std::os::unix::fs::{PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use grapevine_base::os;
 use grapevine_blob::Blob;
 use rustix::fs::{
-    AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, ioctl_ficlone, linkat, mkdirat, openat, renameat, statat,
-    symlinkat,
+    AtFlags, CWD, Gid, Mode, OFlags, Stat, Uid, chownat, linkat, mkdirat, openat, renameat, statat, symlinkat,
 };
 use rustix::io::Errno;
 use shared::content::tree_index::Listed;
@@ -140,6 +140,11 @@ impl<'a> Writer<'a> {
         linkat(original_dir, entry.name(), self.parent(), entry.name(), AtFlags::empty()).is_ok()
     }
 
+    /// Returns whether `file` has got the name of `entry`.
+    pub(super) fn link_unnamed(&self, entry: &Entry, file: &File) -> bool {
+        os::link(file, self.parent(), Path::new(OsStr::from_bytes(entry.name()))).is_ok()
+    }
+
     pub(super) fn stat(&self, entry: &Entry) -> Result<Stat, TreeError> {
         let found = statat(self.parent(), entry.name(), AtFlags::SYMLINK_NOFOLLOW);
         found.map_err(|error| TreeError::io("inspect", &self.locate(entry))(error))
@@ -152,6 +157,13 @@ impl<'a> Writer<'a> {
     /// Moves the entry here from another directory. Returns whether that has worked.
     pub(super) fn take(&self, entry: &Entry, former_dir: &File) -> bool {
         renameat(former_dir, entry.name(), self.parent(), entry.name()).is_ok()
+    }
+
+    /// Returns whether provably no process has the file open or mapped.
+    pub(super) fn is_closed(&self, entry: &Entry) -> bool {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let opened = openat(self.parent(), entry.name(), flags, Mode::empty());
+        opened.is_ok_and(|file| grapevine_lease::is_only_handle(&File::from(file)))
     }
 
     /// Completes a file that has the content of `original`, whose modification time it gets.
@@ -170,7 +182,7 @@ impl<'a> Writer<'a> {
     pub(super) fn copy(&self, entry: &Entry, blob: &Blob, offset: u64, file: &File) -> Result<(), TreeError> {
         let size_bytes = entry.size_bytes();
         let whole = if size_bytes == blob.size_bytes() { blob.as_plain() } else { None };
-        let copied = if whole.is_some_and(|whole| ioctl_ficlone(file, whole).is_ok()) {
+        let copied = if whole.is_some_and(|whole| os::clone_into(file, whole).is_ok()) {
             blob.verify(0..size_bytes)
         } else {
             direct::write(size_bytes, file, |buffer, at| blob.read_exact_at(buffer, offset + at))
@@ -198,14 +210,14 @@ impl<'a> Writer<'a> {
             }
         }
         let file = self.create(entry)?;
-        if placed.is_none_or(|(_, original)| ioctl_ficlone(&file, original).is_err()) {
+        if placed.is_none_or(|(_, original)| os::clone_into(&file, &original).is_err()) {
             self.copy(entry, &content.blob, listed.offset, &file)?;
         }
         self.complete_new(entry, &file, replaced)
     }
 
     /// `replaced` is the modification time of the file's predecessor, in Unix seconds.
-    fn complete_new(&self, entry: &Entry, file: &File, replaced: Option<u64>) -> Result<(), TreeError> {
+    pub(super) fn complete_new(&self, entry: &Entry, file: &File, replaced: Option<u64>) -> Result<(), TreeError> {
         let location = self.locate(entry);
         // Web servers and interpreters compare whole seconds to detect a change.
         let earliest = replaced.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds + 1)));

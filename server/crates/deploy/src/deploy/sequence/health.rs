@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 
 use crate::deploy::sequence::host::{Fault, Host};
-use crate::deploy::sequence::planner::{Duty, Found, Standing};
+use crate::deploy::sequence::planner::{Found, Standing};
 use crate::deploy::sequence::{Id, Member, Sequence};
 use crate::hook::Step;
 
@@ -292,16 +292,18 @@ impl<H: Host> Sequence<H> {
         soaks.filter_map(in_soak).fold(routine_ms, u64::min)
     }
 
+    /// Returns whether a change awaits a result that no check can give, as when something else has taken the symlink's place.
+    ///
+    /// That is a failure only once the planner has no step left. Suppose that a move interrupts a first start: no check can
+    /// run before the release is downloaded and unpacked at its new path, and a failed holder would let the next machine drain.
+    pub(super) fn is_stranded(&self) -> bool {
+        let awaits_result = !self.is_between_changes() && !self.state.maintenance.is_active();
+        let awaits_content = || !self.is_starting && self.ids().any(|id| self.is_downloading(id));
+        awaits_result && self.running_checks().next().is_none() && !awaits_content()
+    }
+
     /// Lets the checks without a command pass, and doubts those that are overdue.
     pub(super) fn review_checks(&mut self) {
-        // No result will come, as when something else has taken the symlink's place.
-        let awaits_result = (self.is_starting || self.state.slot.is_some()) && !self.state.maintenance.is_active();
-        // A first start that a new definition has interrupted has not failed.
-        let will_start = |id: Id| !self.is_starting && self.is_changing(id) && self.duty(id) == Some(Duty::Reload);
-        if awaits_result && self.running_checks().next().is_none() && !self.ids().any(will_start) {
-            self.give_up();
-        }
-
         let now_ms = self.now_ms();
         for (check, runner) in self.running_checks().collect::<Vec<_>>() {
             if self[check].is_overdue(now_ms) {

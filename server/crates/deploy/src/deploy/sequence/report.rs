@@ -49,7 +49,8 @@ impl<H: Host> Sequence<H> {
     /// Returns the names without which the requested version of `id` must not be granted.
     ///
     /// Suppose that two versions have each failed alone, and the machine asks to try both. If one is halted, a turn for the
-    /// other would repeat its failure, again and again. So each needs the next, in a ring.
+    /// other would repeat its failure, again and again. So each needs the next, in a ring. For the same reason, a version that has
+    /// failed beside a candidate needs that candidate's withdrawal.
     fn prerequisites(&self, id: Id) -> Vec<Id> {
         let is_new = |id: &Id| self.asked(*id).is_some_and(|(part, _)| part.duty.is_none());
         let Some(Want { mut after, beside, has_failed, .. }) = Some(id).filter(is_new).and_then(|id| self.want(id))
@@ -60,6 +61,9 @@ impl<H: Host> Sequence<H> {
         after.extend(beside.into_iter().filter(is_new));
         if has_failed {
             after.extend(self.ids().skip(id.0 + 1).chain(self.ids().take(id.0)).find(is_new));
+            after.extend(
+                self.ids().filter(|it| self.asked(*it).is_some_and(|(part, _)| part.duty == Some(Duty::Withdraw))),
+            );
         }
         after
     }

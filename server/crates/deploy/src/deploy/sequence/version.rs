@@ -272,6 +272,14 @@ impl<H: Host> Sequence<H> {
         self.twins(id).chain([id]).any(|it| has(&self[it]))
     }
 
+    /// Returns whether new content of the name is on its way.
+    pub(super) fn is_downloading(&self, id: Id) -> bool {
+        let Wanted { unstored, is_stalled, .. } = &self[id].seen;
+        !is_stalled
+            && self[id].target.removal.is_none()
+            && unstored.as_ref().is_some_and(|it| !self.is_running(id, it.content))
+    }
+
     /// Returns the names for which the latest version waits. A rollback must not wait for the name that may have caused it.
     pub(super) fn awaited(&self, id: Id) -> &[QualifiedName] {
         let member = &self[id];
@@ -312,12 +320,7 @@ impl<H: Host> Sequence<H> {
         let goal = self.due_version(id)?;
         let is_early = !self.missing(id).is_empty();
         // The versions of a service may work only together.
-        let is_downloading = |other: Id| {
-            let Wanted { unstored, is_stalled, .. } = &self[other].seen;
-            !is_stalled
-                && self[other].target.removal.is_none()
-                && unstored.as_ref().is_some_and(|it| !self.is_running(other, it.content))
-        };
+        let is_downloading = |other: Id| self.is_downloading(other);
         if self.round_ms < member.pursuit.retry.due_ms || (!is_early && self.family(id).any(is_downloading)) {
             return None;
         }

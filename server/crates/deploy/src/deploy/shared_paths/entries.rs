@@ -81,7 +81,7 @@ pub(super) fn exchange(parent: &File, name: &OsStr, stored: &Path, target: &Path
     symlink(target, stored)?;
     if let Err(error) = renameat_with(parent, name, CWD, stored, RenameFlags::EXCHANGE) {
         fs::remove_file(stored)?;
-        if !matches!(error, Errno::INVAL | Errno::NOSYS) {
+        if !matches!(error, Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) {
             return Err(error.into());
         }
         renameat(parent, name, CWD, stored)?;

@@ -350,6 +350,7 @@ impl Actor {
             }
             JobResult::ManifestRebuilt(name, result) => self.on_manifest_rebuilt(name, &result),
             JobResult::Cached(name, result) => self.on_cached(name, &result),
+            JobResult::CopierStopped => self.on_copier_stopped(),
             JobResult::Removed => {}
         }
     }
@@ -363,9 +364,9 @@ impl Actor {
         let blob = known.unwrap_or_else(|| Arc::new(blob));
         let runs = blob.runs();
         let servable = blob.servable_runs().unwrap_or_default();
-        let is_placing = blob.is_placing();
+        let needs_headers = blob.is_placing() || self.start_copier(&blob);
         self.inventory.insert_partial(blob);
-        if is_placing {
+        if needs_headers {
             self.fetcher.prefer(name, 0);
             self.place_arrived(name);
         }

@@ -34,7 +34,7 @@ pub(super) struct Jobs {
 pub(super) enum JobResult {
     /// A download's file was opened and filled with locally available chunks.
     Prepared(ManifestHash, io::Result<LocalBlob>),
-    /// A download has placed the large files whose headers had arrived.
+    /// A download has placed or copied the large files whose headers had arrived.
     Placed(ManifestHash, io::Result<Option<Awaited>>),
     /// A fully downloaded blob was checked against its content hash.
     Verified(ManifestHash, io::Result<Verdict>),
@@ -50,6 +50,8 @@ pub(super) enum JobResult {
     Cached(ManifestHash, Result<(), BlobError>),
     /// The files of an unreferenced blob were deleted.
     Removed,
+    /// A download's early copies were discarded.
+    CopierStopped,
 }
 
 #[derive(Debug)]

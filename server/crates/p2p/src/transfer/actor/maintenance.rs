@@ -54,12 +54,13 @@ impl Actor {
         self.collect_damage_reports();
         self.scan_for_missing(now);
         self.report_already_stored();
+        self.prune_copiers(now);
         if self.fetcher.is_idle() {
             return self.close_idle(now);
         }
         self.request_plan();
         let partials = self.update_space_budget(now);
-        if !self.yield_prefetched_space() {
+        if !self.are_copies_in_the_way() && !self.yield_prefetched_space() {
             self.reclaim_space(&partials);
         }
         for blob in self.inventory.all_partial() {

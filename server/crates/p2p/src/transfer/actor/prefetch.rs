@@ -112,7 +112,8 @@ impl Actor {
     /// Cancels every prefetch while any download lacks space, so that none displaces the data of a version. Returns whether
     /// it did.
     pub(super) fn yield_prefetched_space(&mut self) -> bool {
-        let must_yield = self.blobs.has_any(List::Prefetched) && self.blobs.has_any(List::NoSpace);
+        let must_yield =
+            self.blobs.has_any(List::Prefetched) && self.blobs.has_any(List::NoSpace) && !self.are_copies_in_the_way();
         if must_yield {
             self.cancel_prefetches();
         }

@@ -49,6 +49,7 @@ impl Actor {
         if self.policy.follow == Follow::Origin {
             return;
         }
+        self.stop_copier(name);
         match self.inventory.blob_dir.stage_removal(name, content) {
             Ok(trash) if trash.is_empty() => {}
             Ok(trash) => self.jobs.spawn(move |_blob_dir| {

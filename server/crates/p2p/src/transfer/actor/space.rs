@@ -69,6 +69,10 @@ impl Actor {
             self.fetcher.set_allocated(name, bytes);
         }
         self.feed(Input::Room { bytes: self.space.budget.available_bytes() });
+        if self.are_copies_in_the_way() {
+            self.prune_copiers(now);
+            return partials;
+        }
         for name in self.blobs.list(List::NoSpace) {
             // A kept release is worth more than the blob of the previous version.
             let freed_bytes: u64 = self.unused_previous(name).filter_map(|old| self.freed_bytes(old)).sum();

@@ -49,8 +49,11 @@ impl Disk {
     }
 
     pub(crate) fn linked(&self, path: &Path) -> Option<&Release> {
-        let place = self.places.get(path)?;
-        Some(&place.releases.get(place.link.as_ref()?)?.0)
+        self.release(path, self.places.get(path)?.link.as_ref()?)
+    }
+
+    pub(crate) fn release(&self, path: &Path, dir: &str) -> Option<&Release> {
+        Some(&self.places.get(path)?.releases.get(dir)?.0)
     }
 
     pub(crate) fn has_releases(&self, path: &Path) -> bool {

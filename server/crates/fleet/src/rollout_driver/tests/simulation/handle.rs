@@ -124,8 +124,11 @@ impl Host for Handle {
             && self.1.removal.is_none()
             && report.fit != Fit::OtherAttributes
             && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
+            // After a crash, the first report of the failure can follow the swap back to the live release.
+            && let Link::To(candidate) = &before.link
         {
-            machine.rejected[index_of(&self.1)] = machine.disk.linked(&self.1.deployment.path).map(|it| it.content);
+            machine.rejected[index_of(&self.1)] =
+                machine.disk.release(&self.1.deployment.path, candidate).map(|it| it.content);
         }
         machine.order();
     }

@@ -302,3 +302,19 @@ fn table_that_was_undrained_by_hand_gets_a_result_while_another_fails() {
 fn move_that_has_failed_earlier_does_not_fail_a_later_configuration() {
     replay(4972);
 }
+
+#[test]
+fn live_release_stays_usable_after_a_crash_in_a_trial() {
+    replay(6186);
+}
+
+#[test]
+fn move_during_a_first_start_is_no_failure() {
+    replay(7011);
+}
+
+#[test]
+fn failed_version_gets_no_turn_without_the_withdrawal_that_it_needs() {
+    replay(7243);
+    replay(9074);
+}
