@@ -24,7 +24,8 @@ run: ## build with light optimisation and start the demonstration, or a server w
 # Builds nothing, so that it can be run as root.
 install: ## copy the result of make build to PREFIX/bin: sudo make install, or make install PREFIX=$HOME/.local
 	@test -x "$(RELEASE)" || { echo "error: $(RELEASE) not found: run make build first" >&2; exit 1; }
-	@install -D -m 755 "$(RELEASE)" "$(INSTALLED)"
+	@umask 022 && mkdir -p "$(DESTDIR)$(PREFIX)/bin"
+	@install -m 755 "$(RELEASE)" "$(INSTALLED)"
 	@echo "installed $(INSTALLED)"
 
 uninstall: ## remove the binary from PREFIX/bin
@@ -82,7 +83,7 @@ soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 5
 bench: ## benchmark the codec, merging, reconciliation and the simulator
 	@cargo bench -p shared --bench core
 
-bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="baseline update" REPEAT=3
+bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="build-host stamped" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
 
 bench-joins: build ## measure 300 machines that join at once, and peers with 25 and 250 deployments

@@ -37,6 +37,7 @@ Usage: sh install.sh [OPTION]...
   --invitation-file FILE  join with the invitation in FILE, or - for standard input (default: \$GRAPEVINE_INVITATION)
   --server                create a cluster and an admin token, and offer the release files to new machines
   --https                 with --server: serve the API over HTTPS, and print the variables that a client needs
+  --allowed-host HOST     with --server: a further name or address of the server, which --https covers (repeatable)
   --with-peer             with --server: also run a peer on this machine, by default named HOSTNAME-peer
   --label KEY=VALUE       with --with-peer: give that peer a label (repeatable)
   --zone NAME             data centre or availability zone
@@ -69,8 +70,8 @@ attempt() {
         sed "s/^grapevine: error: //; s|$WORK/config|${CONFIG##*/}|; s/ (from GRAPEVINE_CLUSTER_INVITATION)//")"
 }
 
-# The next three functions leave an error in INVALID, so that a later --help still works.
-# What they accept is safe in a polkit rule, in a TOML string and as an unquoted word.
+# The next four functions leave an error in INVALID, so that a later --help still works.
+# What they accept is safe in a polkit rule, in a TOML string and, except for hosts, as an unquoted word.
 add_unit() {
     case $1 in
         *.service | *.socket | *.timer | *.path | *.target | *.mount | *.automount | *.swap | *.slice) unit=$1 ;;
@@ -99,6 +100,13 @@ add_label() {
     LABELS=${LABELS:+$LABELS,}$1
 }
 
+add_host() {
+    case $1 in
+        *[!][A-Za-z0-9:,_.-]*) INVALID="--allowed-host needs a name or address, such as grape.example, without https:// or a wildcard" ;;
+    esac
+    HOSTS=${HOSTS:+$HOSTS,}$1
+}
+
 parse_arguments() {
     FROM=$(dirname "$0")
     INVITATION=${GRAPEVINE_INVITATION:-}
@@ -111,6 +119,7 @@ parse_arguments() {
     ACTION=install
     EXPORTS=false
     HTTPS=false
+    HOSTS=
     WITH_PEER=false
     LABELS=
     UNITS=
@@ -121,13 +130,13 @@ parse_arguments() {
     esac
     while [ $# -gt 0 ]; do
         case $1 in
-            --from=* | --invitation-file=* | --zone=* | --machine-name=* | --config-from=* | --label=* | --allow-unit=* | --allow-port=*)
+            --from=* | --invitation-file=* | --zone=* | --machine-name=* | --config-from=* | --label=* | --allow-unit=* | --allow-port=* | --allowed-host=*)
                 joined=$1
                 shift
                 set -- "${joined%%=*}" "${joined#*=}" "$@"
                 continue
                 ;;
-            --from | --invitation-file | --zone | --machine-name | --config-from | --label | --allow-unit | --allow-port)
+            --from | --invitation-file | --zone | --machine-name | --config-from | --label | --allow-unit | --allow-port | --allowed-host)
                 case ${2:-} in '' | --*) fail "$1 needs a value" 2 ;; esac
                 case $1 in
                     --from) FROM=${2%/} ;;
@@ -138,6 +147,7 @@ parse_arguments() {
                     --label) add_label "$2" ;;
                     --allow-unit) add_unit "$2" ;;
                     --allow-port) add_port "$2" ;;
+                    --allowed-host) add_host "$2" ;;
                 esac
                 shift
                 ;;
@@ -154,6 +164,7 @@ parse_arguments() {
         shift
     done
     [ -z "$INVALID" ] || fail "$INVALID" 2
+    [ -z "$HOSTS" ] || [ $ACTION = server ] || fail "--allowed-host needs --server" 2
     if $WITH_PEER; then
         [ $ACTION = server ] || fail "--with-peer needs --server" 2
     elif [ -n "$LABELS" ]; then
@@ -198,6 +209,7 @@ is_packaged() { dpkg-query -W -f '${Status}' grapevine 2>/dev/null | grep -q ' o
 
 # Sets INIT, and the FORMAT and PREFIX of the installation. An existing one keeps its format.
 inspect_machine() {
+    [ "$(uname -s)" != Darwin ] || fail "production servers and peers need Linux; see \"macOS\" in INSTALL.md for the client" 2
     [ "$(id -u)" = 0 ] || fail "run this script as root" 2
     if [ -d /run/systemd/system ]; then
         INIT=systemd
@@ -425,6 +437,20 @@ name_machine() {
     fi
 }
 
+# Appends to the configured hosts, because the first is the server's name in links.
+allow_hosts() {
+    if grep -qs '^[[:space:]]*GRAPEVINE_ALLOWED_HOST=.' "${CONFIG%/*}/grapevine.env"; then
+        fail "GRAPEVINE_ALLOWED_HOST in ${CONFIG%/*}/grapevine.env would override --allowed-host; add $HOSTS there" 2
+    fi
+    known=$(setting serve allowed-host | tr -d ' \t')
+    case $known in
+        \[*\]) known=$(say "$known" | sed 's/^.//; s/.$//') ;;
+        \[*) fail "--allowed-host can only extend a list on one line; add $HOSTS to allowed-host in $CONFIG" 2 ;;
+    esac
+    list=$(say "$known,$HOSTS" | tr , '\n' | awk 'NF && !seen[tolower($0)]++ { printf "%s\"%s\"", (count++ ? ", " : ""), $0 }')
+    configure serve allowed-host "[$list]" bare
+}
+
 check_labels() {
     printf '[cluster.invite]\nlabel = ["%s"]\n' "$LABELS" >"$WORK/labels"
     "$NEW" config check "$WORK/labels" >"$WORK/log" 2>&1 || fail "$(sed -n 's/ (from .*//; s/.*\[cluster.invite\]: //p' "$WORK/log")" 2
@@ -452,6 +478,7 @@ prepare_configuration() {
         configure serve downloads $DOWNLOADS
     fi
     if $HTTPS && ! uses_https; then configure serve tls-self-signed true bare; fi
+    [ -z "$HOSTS" ] || allow_hosts
     [ -z "$ZONE" ] || configure $table zone "$ZONE"
     zone=$(setting serve zone)
     if has_second_role && { [ -n "$ZONE" ] || { $WITH_PEER && [ -z "$(setting peer zone)" ]; }; }; then configure peer zone "$zone"; fi
@@ -769,6 +796,7 @@ describe_client() {
     fi
     say "  export GRAPEVINE_URL=$(api_url) ${TOKEN:+GRAPEVINE_TOKEN=$TOKEN }GRAPEVINE_CA_FILE=$CA_FILE"
     say "A client on another machine needs a copy of that file, and this server's address in the URL."
+    say "To cover a DNS name or an address behind NAT, repeat this command with --allowed-host HOST."
 }
 
 log_of() { if [ $INIT = systemd ]; then say "'journalctl -u grapevine-$1'"; else say "/var/log/grapevine-$1.log"; fi; }

@@ -31,14 +31,14 @@ else
 fi
 
 dashboard() {
-    scripts/web-build.sh "${web[@]}" "$GRAPEVINE_DASHBOARD_DIR"
+    scripts/web-build.sh ${web[@]+"${web[@]}"} "$GRAPEVINE_DASHBOARD_DIR"
 }
 
 first_dashboard() {
-    scripts/web-build.sh "${web[@]}" --tool &
+    scripts/web-build.sh ${web[@]+"${web[@]}"} --tool &
     local tools=$!
     scripts/wasm-setup.sh
-    scripts/web-build.sh "${web[@]}" --compile
+    scripts/web-build.sh ${web[@]+"${web[@]}"} --compile
     wait "$tools"
     dashboard
 }

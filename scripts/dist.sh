@@ -25,23 +25,9 @@ install_zig() {
         cp "$REQUIREMENTS" "$ZIG/installed.txt"
 }
 
-have_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*.rlib" >/dev/null; }
-
-# add_std TARGET: succeeds if the compiler has a standard library for TARGET, or rustup can add one.
-add_std() {
-    have_std "$1" || { [ -z "${WASM_NO_RUSTUP:-}" ] && have rustup && timeout 300 rustup target add "$1" >/dev/null 2>&1; }
-}
-
 install_std_source() {
-    local sysroot
-    sysroot=$(rustc --print sysroot)
-    [ ! -d "$sysroot/lib/rustlib/src/rust/library" ] || return 0
-    if [ "$(realpath "$sysroot")" != "$(realpath -m "$TOOLS/rust")" ]; then
+    [ -d "$(rustc --print sysroot)/lib/rustlib/src/rust/library" ] || add_conda_component rust-src ||
         die "rustup cannot add the musl targets, and the compiler lacks the standard library's source; install rust-src"
-    fi
-    say "installing rust-src from conda-forge"
-    micromamba install -q -y -p "$TOOLS/rust" --override-channels -c conda-forge --no-deps \
-        "rust-src=$(rustc --version | cut -d ' ' -f 2)" >/dev/null
 }
 
 # build TARGET

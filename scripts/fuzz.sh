@@ -12,7 +12,7 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 
-TARGETS=(content delta_records delta_upload directory frame indexes joining lines manifest node patch queue status)
+TARGETS=(block_patch content delta_records delta_upload directory frame indexes joining lines manifest node patch queue status)
 # Build scripts and macros run here and aren't instrumented: naming the target, though it is the host's, keeps them apart.
 HOST=x86_64-unknown-linux-gnu
 OUT=${CARGO_TARGET_DIR:-target}/fuzz

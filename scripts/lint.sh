@@ -36,14 +36,15 @@ have_python_linters() {
     cmp -s "$REQUIREMENTS" "$VENV/installed.txt" && "$VENV/bin/python" -m mypy --version >/dev/null 2>&1
 }
 
-# The second run of mypy has no types for Django, which is not installed.
+# The second run of mypy has no types for Django or the generated client, which are not installed.
 check_python() {
     local sources=(bench/fleet scripts/*.py packaging/test/*.py) django=packaging/example/django/orders
     local mypy=("$VENV/bin/python" -m mypy --strict --config-file bench/fleet/pyproject.toml --cache-dir "$VENV/cache")
-    "$VENV/bin/ruff" check --quiet --no-cache --config bench/fleet/pyproject.toml "${sources[@]}" "$django" &&
-        "$VENV/bin/ruff" format --check --quiet --no-cache --config bench/fleet/pyproject.toml "${sources[@]}" "$django" &&
+    local client=server/tests/it/openapi/client.py
+    "$VENV/bin/ruff" check --quiet --no-cache --config bench/fleet/pyproject.toml "${sources[@]}" "$django" "$client" &&
+        "$VENV/bin/ruff" format --check --quiet --no-cache --config bench/fleet/pyproject.toml "${sources[@]}" "$django" "$client" &&
         "${mypy[@]}" "${sources[@]}" &&
-        "${mypy[@]}" --ignore-missing-imports --allow-subclassing-any "$django"
+        "${mypy[@]}" --ignore-missing-imports --allow-subclassing-any "$django" "$client"
 }
 
 check_format() {

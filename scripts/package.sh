@@ -136,7 +136,9 @@ for BINARY in "${BINARIES[@]}"; do
 done
 (cd "$OUT" && sha256sum -- grapevine[-_]*) >"$WORK/checksums"
 sed -e "s/@VERSION@/$VERSION/" -e "/^@CHECKSUMS@$/ { r $WORK/checksums" -e 'd; }' packaging/install.sh >"$OUT/install.sh"
-(cd "$OUT" && sha256sum -- grapevine[-_]* install.sh >SHA256SUMS)
 say "built $OUT/install.sh"
 rm -rf "$OUT/example"
 cp -R --no-preserve=mode packaging/example "$OUT"
+# A download cannot be a directory.
+tar --create --gzip --sort=name --owner=0 --group=0 --numeric-owner --file "$OUT/example.tar.gz" -C "$OUT" example
+(cd "$OUT" && sha256sum -- example.tar.gz grapevine[-_]* install.sh >SHA256SUMS)

@@ -4,9 +4,10 @@
 
 # Writes how far each stage is that runs now, until its input ends.
 paint() {
-    local painted=$SECONDS stage line
+    local painted=$SECONDS began stage line
     trap '' INT # it still has to remove the directory
-    while read -r -t 0.5 || [ $? -gt 128 ]; do # nothing ever comes: reading takes half a second
+    # Nothing ever comes. In Bash 3.2, only the time that has passed tells a timeout from the end of the input.
+    while began=$SECONDS; read -r -t 1 || [ $? -gt 128 ] || [ "$SECONDS" != "$began" ]; do
         line=
         for stage in "$GRAPEVINE_STAGES"/*; do
             [ -s "$stage" ] && line+="${line:+; }${stage##*/}: $(cat "$stage" 2>/dev/null || true)"
@@ -28,7 +29,7 @@ paint() {
 if [ -z "${GRAPEVINE_STAGES:-}" ]; then
     GRAPEVINE_STAGES=$(mktemp -d)
     export GRAPEVINE_STAGES
-    exec {painter}> >(paint)
+    exec 8> >(paint)
 fi
 
 # Of what cargo says, makes the progress that of the stage $1, and shows what isn't progress: warnings and errors.

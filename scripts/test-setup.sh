@@ -2,7 +2,8 @@
 # Installs what the tests need besides Rust into the tools directory, without root. It continues if a program cannot be
 # installed, because `make test` skips the tests that need it.
 #
-#   scripts/test-setup.sh                the test runner, the browser, SeaweedFS and the programs of prerequisites.txt
+#   scripts/test-setup.sh                the test runner, the browser, SeaweedFS, openapi-python-client and the programs
+#                                        of prerequisites.txt
 #   scripts/test-setup.sh --runner       only what the library tests need
 #   scripts/test-setup.sh --browser      only Chromium, its driver and axe-core
 #   scripts/test-setup.sh --compiler     only a C++ compiler for libFuzzer, which needs root
@@ -27,6 +28,22 @@ install_axe() {
         echo "$AXE_VERSION" >"$AXE/version"
 }
 
+GENERATOR=${CARGO_TARGET_DIR:-target}/tmp/openapi-python-client
+GENERATOR_REQUIREMENTS=scripts/test-requirements.txt
+
+# A cached environment can outlive the interpreter that it links to.
+have_generator() {
+    cmp -s "$GENERATOR_REQUIREMENTS" "$GENERATOR/installed.txt" && "$GENERATOR/bin/python" -c 'import attrs' 2>/dev/null
+}
+
+install_generator() {
+    say "installing openapi-python-client in $GENERATOR"
+    system_python -m venv --clear "$GENERATOR" &&
+        "$GENERATOR/bin/python" -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: \
+            --requirement "$GENERATOR_REQUIREMENTS" &&
+        cp "$GENERATOR_REQUIREMENTS" "$GENERATOR/installed.txt"
+}
+
 try_to_provide() { provide "$@" || say "continuing without $(missing_names "$@")"; }
 provide_axe() { have_axe || install_axe || say "continuing without axe-core"; }
 
@@ -34,6 +51,8 @@ case ${1:-} in
     "")
         try_to_provide
         provide_axe
+        have_generator || install_generator ||
+            say "continuing without openapi-python-client, which needs Python 3.11 or later with the venv module"
         have_seaweedfs || install_seaweedfs || say "continuing without SeaweedFS"
         have_nextest || install_nextest
         ;;

@@ -5,6 +5,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 . scripts/tools.sh
 
+[ "$(uname -s)" = Linux ] || die "the tests need Linux; scripts/test-quick-start.sh runs the README's commands here"
 require_rust
 read -ra selection <<<"$(scripts/test-targets.sh "$@")"
 case " ${selection[*]} " in

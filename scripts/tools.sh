@@ -26,6 +26,21 @@ conda_install() {
     micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "${@:2}" >/dev/null && touch "$prefix/.installed"
 }
 
+have_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*.rlib" >/dev/null; }
+
+# add_std TARGET: succeeds if the compiler has a standard library for TARGET, or rustup can add one.
+add_std() {
+    have_std "$1" || { [ -z "${WASM_NO_RUSTUP:-}" ] && have rustup && timeout 300 rustup target add "$1" >/dev/null 2>&1; }
+}
+
+# add_conda_component PACKAGE: fails unless the compiler is the one from conda-forge.
+add_conda_component() {
+    [ "$(rustc --print sysroot)" -ef "$TOOLS/rust" ] || return 1
+    say "installing $1 from conda-forge"
+    micromamba install -q -y -p "$TOOLS/rust" --override-channels -c conda-forge --no-deps \
+        "$1=$(rustc --version | cut -d ' ' -f 2)" >/dev/null
+}
+
 # download_package NAME VERSION BUILD SHA256: unpacks the programs of a package for x86-64 into $TOOLS/NAME.
 download_package() (
     local package=$1-$2-$3 work
@@ -38,10 +53,10 @@ download_package() (
         mv "$work"/bin/* "$TOOLS/$1/bin/"
 )
 
-# install_package NAME VERSION BUILD SHA256: on other architectures, micromamba finds and verifies the package.
+# install_package NAME VERSION BUILD SHA256: on other platforms, micromamba finds and verifies the package.
 install_package() {
     say "installing $1 $2 in $TOOLS/$1"
-    if [ "$(uname -m)" = x86_64 ]; then
+    if [ "$(uname -sm)" = "Linux x86_64" ]; then
         download_package "$@"
     else
         have micromamba && micromamba create -q -y -p "$TOOLS/$1" --override-channels -c conda-forge "$1=$2" >/dev/null

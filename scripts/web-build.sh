@@ -35,6 +35,13 @@ TARGET_DIR=${CARGO_TARGET_DIR:-target}
 
 need() { have "$1" || die "$1 not found in PATH. Run scripts/wasm-setup.sh first."; }
 size() { wc -c <"$1" | tr -d ' '; }
+if have sha256sum; then SHA256=(sha256sum); else SHA256=(shasum -a 256); fi
+
+# Runs sed in place on files of the new build. GNU and BSD sed agree on -i only if it has a suffix.
+edit() {
+    sed -i.unedited "$@"
+    rm "$new"/*.unedited
+}
 
 # Everything that the result follows from, as one line.
 fingerprint() {
@@ -44,18 +51,18 @@ fingerprint() {
         if [ "$PROFILE" = wasm-release ]; then wasm-opt --version; fi
         find web dashboard demo shared/src shared/Cargo.toml server/crates/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
             -path web/dist -prune -o -type f -print0 |
-            LC_ALL=C sort -z | xargs -0 sha256sum
-    } | sha256sum | cut -d ' ' -f 1
+            LC_ALL=C sort -z | xargs -0 "${SHA256[@]}"
+    } | "${SHA256[@]}" | cut -d ' ' -f 1
 }
 
 # Gives each file of the new build but the page itself the hash of them all as a part of its name, and names it so in the
 # others. What a name and a colon stand for is the name that a module has for it, which stays.
 hash_names() {
     local hash name hashed
-    hash=$(cat "$new"/* | sha256sum | cut -c 1-16)
-    for name in $(cd "$new" && ls -I index.html); do
+    hash=$(cat "$new"/* | "${SHA256[@]}" | cut -c 1-16)
+    for name in $(cd "$new" && ls | grep -Fxv index.html); do
         hashed=${name%.*}-$hash.${name##*.}
-        sed -i -E "s#([\"'/])${name//./\\.}([\"'])([^:]|\$)#\\1$hashed\\2\\3#g" "$new"/*.{html,js}
+        edit -E "s#([\"'/])${name//./[.]}([\"'])([^:]|\$)#\\1$hashed\\2\\3#g" "$new"/*.{html,js}
         mv "$new/$name" "$new/$hashed"
     done
 }
@@ -65,7 +72,7 @@ compile() {
     # By relocations it can be told which code is whose.
     local flags=()
     [ "$PROFILE" != wasm-release ] || flags=(-Clink-arg=--emit-relocs)
-    counted "dashboard" cargo rustc --locked --package web --bin web --target "$TARGET" --profile "$PROFILE" -- "${flags[@]}"
+    counted "dashboard" cargo rustc --locked --package web --bin web --target "$TARGET" --profile "$PROFILE" -- ${flags[@]+"${flags[@]}"}
 }
 
 tool() {
@@ -73,7 +80,7 @@ tool() {
     [ "$PROFILE" = wasm-release ] || features=(--no-default-features)
     RUSTC_WRAPPER=$PWD/scripts/bundler-rustc.sh counted "bundler" \
         cargo build --locked --profile "$TOOL_PROFILE" --manifest-path scripts/pack/Cargo.toml \
-        --target-dir "$TARGET_DIR/pack" "${features[@]}"
+        --target-dir "$TARGET_DIR/pack" ${features[@]+"${features[@]}"}
 }
 
 need cargo
@@ -104,8 +111,8 @@ if [ "$PROFILE" = wasm-release ]; then
         wasm-opt --quiet -Oz -Oz --reorder-functions-by-name --strip-debug --strip-producers "$module" -o "$new/opt" 2> >(grep -v "unknown name subsection" >&2)
         mv "$new/opt" "$module"
     done
-    sed -i '/href="web\.js"/{p;s/web\.js/parts.js/}' "$new/index.html"
-    sed -i 's/^ *//; /^\/\*.*\*\/$/d; /^$/d' "$new/style.css"
+    edit '/href="web\.js"/{p;s/web\.js/parts.js/;}' "$new/index.html"
+    edit 's/^ *//; /^\/\*.*\*\/$/d; /^$/d' "$new/style.css"
     hash_names
     "$TARGET_DIR/pack/release/pack" compress "$new"/*
     gzip -9nk "$new"/*.{html,css,js,svg,wasm}
@@ -119,4 +126,4 @@ chmod 755 "$new"
 rm -rf "$OUT"
 mv "$new" "$OUT"
 trap - EXIT
-say "built the dashboard: $(cat "$OUT"/*.wasm | wc -c) bytes of WASM, $(size "$OUT"/web_bg*.wasm) in the first load"
+say "built the dashboard: $(cat "$OUT"/*.wasm | wc -c | tr -d ' ') bytes of WASM, $(size "$OUT"/web_bg*.wasm) in the first load"

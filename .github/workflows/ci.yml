@@ -23,7 +23,16 @@ jobs:
       # .ci/run never asks rustup to download.
       - run: |
           rustup component add clippy rustfmt
-          rustup target add wasm32-unknown-unknown
+          rustup target add wasm32-unknown-unknown aarch64-apple-darwin
           rustup toolchain install "$(bash -c '. scripts/say.sh && oldest_rust')" --profile minimal --target wasm32-unknown-unknown
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The system's Bash, make and tools come before Homebrew's.
+      - run: PATH="/usr/bin:/bin:$PATH" scripts/test-quick-start.sh

@@ -12,12 +12,14 @@ INSTALLER_TESTS=(
     installer_runs_a_peer_under_openrc
     hardened_machine_joins_with_a_wrapped_invitation
     retired_machine_is_told_at_once
-    ci_job_checks_its_download
     uninstall_keeps_the_data
     https_is_refused_where_it_does_not_apply
     installed_server_switches_to_https
+    ci_job_checks_its_download
     repeated_https_changes_nothing
     earlier_certificate_stays_until_it_is_deleted
+    certificate_covers_further_hosts
+    checksums_cover_every_release_file
 )
 
 CA_FILE=/etc/grapevine/https-ca.crt
@@ -242,12 +244,6 @@ retired_machine_is_told_at_once() {
     as_admin main "sudo grapevine cluster retire fresh5"
 }
 
-ci_job_checks_its_download() {
-    local step
-    step=$(example FLEET.md "Push from GitHub Actions" 1 | sed -n '/run: |/,/working-directory/ s/^          //p')
-    as_admin fresh1 "mkdir job && cd job && GRAPEVINE_URL=http://10.0.0.21:8000 bash -ec '$step' && bin/grapevine --version"
-}
-
 uninstall_keeps_the_data() {
     local key
     key=$(on fresh1 sha256sum /var/lib/grapevine/identity.key)
@@ -287,6 +283,13 @@ installed_server_switches_to_https() {
     as_admin fresh1 "$(install_line)"
 }
 
+ci_job_checks_its_download() {
+    local step variables
+    step=$(example FLEET.md "Push from GitHub Actions" 1 | sed -n '/run: |/,/working-directory/ s/^          //p')
+    variables="GRAPEVINE_URL=https://10.0.0.21:8000 SERVER_CA='$(on main cat "$CA_FILE")'"
+    as_admin fresh1 "mkdir job && cd job && $variables bash -ec '$step' && bin/grapevine --version"
+}
+
 https_state() { on main cat "$CONFIG" "$CA_FILE" && property main server InvocationID && on main grapevine token list | wc -l; }
 
 repeated_https_changes_nothing() {
@@ -318,4 +321,22 @@ earlier_certificate_stays_until_it_is_deleted() {
     as_admin main "sudo rm /var/lib/grapevine/tls.crt && sudo sh install.sh --server --https"
     on main cmp "$CA_FILE" /var/lib/grapevine/tls-ca.crt
     eventually is_online fresh1
+}
+
+certificate_covers_further_hosts() {
+    local host
+    refuses main "allowed-host needs --server" "sudo sh install.sh --allowed-host grape.example"
+    refuses main "without https://" "sudo sh install.sh --server --allowed-host https://grape.example"
+    as_admin main "sudo sh install.sh --server --https --allowed-host grape.example"
+    as_admin main "sudo sh install.sh --server --allowed-host=192.0.2.7 --allowed-host grape.example"
+    prints 'allowed-host = ["grape.example", "192.0.2.7"]' on main grep ^allowed-host "$CONFIG"
+    for host in grape.example 192.0.2.7; do
+        on main curl -fsS --cacert "$CA_FILE" --connect-to ::127.0.0.1: "https://$host:8000/health"
+    done
+}
+
+checksums_cover_every_release_file() {
+    (cd "$RELEASE" && sha256sum --check SHA256SUMS)
+    diff <(find "$RELEASE/" -maxdepth 1 -type f ! -name SHA256SUMS -printf '%f\n' | sort) <(awk '{ print $2 }' "$RELEASE/SHA256SUMS" | sort)
+    tar -tzf "$RELEASE/example.tar.gz" example/fleet/shop.toml
 }

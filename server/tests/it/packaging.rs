@@ -101,6 +101,27 @@ fn config_check_validates_every_table() {
 }
 
 #[test]
+fn help_omits_the_secrets_of_deployments() {
+    let workspace = Workspace::offline();
+    let table = "{ name = 'ci/shop', health = { url = 'http://localhost/', headers = { X-Key = 'hunter2' } } }";
+    workspace.write("peer.toml", format!("[peer]\ndeploy = [{table}]\nservice = [{table}]\n"));
+    let variables = [("GRAPEVINE_CONFIG", "peer.toml"), ("GRAPEVINE_DEPLOY", table), ("GRAPEVINE_SERVICE", table)];
+    for (name, value) in variables {
+        for args in ["peer --help", "peer -h", "help peer"] {
+            let output = workspace.command(args).env(name, value).output().unwrap();
+            let help = String::from_utf8_lossy(&output.stdout);
+            assert!(help.contains("--service") && !help.contains("hunter2"), "{args} with {name}: {output:?}");
+        }
+    }
+}
+
+#[test]
+fn container_build_gets_cargos_configuration() {
+    let rules = fs::read_to_string(packaged("../.dockerignore")).unwrap();
+    assert!(rules.lines().any(|rule| rule == "!.cargo/config.toml"));
+}
+
+#[test]
 fn completions_and_manual_pages_cover_the_commands() {
     let workspace = Workspace::offline();
     workspace.write("completions", workspace.run("completions bash"));

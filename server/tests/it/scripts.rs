@@ -139,3 +139,18 @@ fn run_uses_the_debug_build_and_install_uses_release() {
     assert_eq!(dry_run("build"), "scripts/build.sh\n");
     assert!(dry_run("install").contains("built/release/grapevine"));
 }
+
+/// Linux distributions package neither Bash 3.2 nor the tools of macOS, so this looks for the usual mistakes.
+#[test]
+fn build_scripts_avoid_what_macos_lacks() {
+    let scripts = ["build", "bundler-rustc", "progress", "say", "test-quick-start", "wasm-setup", "web-build"];
+    let patterns = [
+        r"\b(mapfile|readarray|coproc|wait -n|(declare|local) -[Agn])\b|exec \{|\|&|&>>|;&|(,,|\^\^|@Q)\}|read .*-t 0?\.",
+        r"\b(sed -i |ls -I|install -D|stat -c|grep -P|date -d|timeout [0-9]|realpath|nproc|flock)|(\||-0) sha256sum",
+    ];
+
+    let mut grep = Command::new("grep");
+    grep.current_dir(root()).args(["-nE", &patterns.join("|"), "Makefile"]);
+    let found = grep.args(scripts.map(|name| format!("scripts/{name}.sh"))).output().unwrap();
+    assert_eq!(found.status.code(), Some(1), "{found:?}");
+}

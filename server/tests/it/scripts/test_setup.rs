@@ -74,7 +74,7 @@ fn setup_on_arm64_continues_without_what_it_cannot_install() {
     home.write("scripts/prerequisites.txt", "absent-server absent absent\n");
     home.stub("uname", "echo aarch64");
     home.stub("cargo-nextest", "");
-    for offline in ["apt-get", "apt-cache", "curl", "micromamba"] {
+    for offline in ["apt-get", "apt-cache", "curl", "micromamba", "python3"] {
         home.stub(offline, "exit 1");
     }
 

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Checks, on Linux, that the binary's Rust code compiles for macOS.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. scripts/say.sh
+. scripts/tools.sh
+. scripts/progress.sh
+
+TARGET=aarch64-apple-darwin
+
+if ! add_std "$TARGET" && ! add_conda_component "rust-std-$TARGET"; then
+    conda_install rust-macos rust "rust-std-$TARGET" ||
+        die "failed to install the standard library for macOS; run 'rustup target add $TARGET', or install micromamba"
+    export RUSTC=$TOOLS/rust-macos/bin/rustc PATH=$TOOLS/rust-macos/bin:$PATH
+fi
+
+# Nothing is linked, so the C libraries need no cross compiler.
+export CC_aarch64_apple_darwin=true CXX_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true
+# With the packages of `make run`, the check shares that build's macros and build scripts.
+counted "macOS" cargo check --locked --keep-going --target "$TARGET" --package server --package grapevine-test-features --bin grapevine
