@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::Context;
 use grapevine_api::public_url::BasePath;
 use grapevine_base::hint::Hint;
-use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_base::throttle::Throttle;
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
+use grapevine_base::{os, rlimit};
 use grapevine_bench::args::Bench;
 use grapevine_client::publish::error::PublishError;
 use grapevine_deploy::export::{self, ExportConfig, Exporter};
@@ -242,6 +242,14 @@ fn run_server(flags: Serve) -> anyhow::Result<()> {
 }
 
 fn run_peer(flags: Peer, config: Option<PathBuf>) -> anyhow::Result<()> {
+    if !os::IS_LINUX {
+        warn!(
+            "run production peers on Linux: on {}, a peer cannot manage units or drain ports, and may delete a release \
+             that a process still uses",
+            std::env::consts::OS
+        );
+    }
+
     let stores_files = flags.data_dir.is_some();
     // A peer runs as a single task, so moving it between threads would only add overhead.
     let run = |transfers| block_on_one_thread(async { peer::run(flags, config, service_signals()?, transfers).await });
@@ -272,6 +280,7 @@ fn run_fsck(flags: &Fsck) -> anyhow::Result<()> {
 }
 
 async fn run_bench(flags: Bench) -> anyhow::Result<()> {
+    anyhow::ensure!(os::IS_LINUX, "the benchmarks need Linux, because they measure through /proc");
     grapevine_bench::start(flags, &mut Output::default()).await
 }
 

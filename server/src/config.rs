@@ -422,8 +422,13 @@ impl Layers<'_> {
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
         let reason = error.source().map(ToString::to_string).unwrap_or_default();
         let source = self.source_of(&flag, &value, &reason).map(|source| format!(" (from {source})"));
-        let has_headers = ["service", "deploy"].contains(&flag.as_str()) && value.to_lowercase().contains("header");
-        if has_headers || (is_secret(command, &flag) && !value.is_empty()) {
+        // A deployment's text shows which of several is invalid, so it stays unless it has headers.
+        let hides_value = if ["service", "deploy"].contains(&flag.as_str()) {
+            value.to_lowercase().contains("header")
+        } else {
+            is_secret(command, &flag) && !value.is_empty()
+        };
+        if hides_value {
             error.insert(ContextKind::InvalidValue, ContextValue::String("…".to_owned()));
         }
         // A second URL after one `--notify` is as secret as the first.

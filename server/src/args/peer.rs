@@ -71,12 +71,12 @@ pub struct Peer {
     /// atomically (repeatable). For a check, a reload command or an owner, use a `[[peer.deploy]]` table in the
     /// configuration file. Unless `--export`, `--on-held` or `--content` is set, the peer downloads only these names.
     #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = deploy::target, env = "GRAPEVINE_DEPLOY",
-        help_heading = "Deployments")]
+        hide_env_values = true, help_heading = "Deployments")]
     pub deploy: Vec<Target>,
     /// Run a service of several names, which share a turn, a drain and a health check (repeatable). Write it as a
     /// `[[peer.service]]` table in the configuration file.
     #[arg(long, value_name = "TABLE", value_parser = deploy::service::table, env = "GRAPEVINE_SERVICE",
-        help_heading = "Deployments")]
+        hide_env_values = true, help_heading = "Deployments")]
     pub service: Vec<ServiceTable>,
     /// Take further deployments from the `*.toml` files of this published directory. Whoever can publish it can run
     /// commands as this peer's user. Requires a cluster with signed updates.

@@ -15,6 +15,7 @@ use axum::http::header::{HOST, IF_NONE_MATCH};
 use axum::http::{Request, StatusCode};
 use grapevine_api::limits::Limits;
 use grapevine_api::listener;
+use grapevine_api::public_url::AllowedHost;
 use grapevine_base::hint::quote;
 use grapevine_base::shutdown::Tasks;
 use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
@@ -48,6 +49,7 @@ const SOAK_MS: u64 = 5000;
 struct Demo {
     /// The options of each machine's deployer.
     options: Options,
+    allowed_hosts: Vec<AllowedHost>,
     /// By machine name. A machine that rejoins gets its port again, if that is free.
     sites: Mutex<BTreeMap<String, SocketAddr>>,
 }
@@ -67,7 +69,8 @@ pub(super) fn equip(supervisor: &Supervisor, flags: &Serve, requires_auth: bool)
     let filter = transfer_policy(&flags.contents).follow;
     let options =
         Options { filter, keeps_filter: true, keep_free_bytes: flags.contents.keep_free, ..Options::default() };
-    supervisor.workload().get_or_init(|| Arc::new(Demo { options, sites: Mutex::default() }));
+    let allowed_hosts = flags.allowed_host.clone();
+    supervisor.workload().get_or_init(|| Arc::new(Demo { options, allowed_hosts, sites: Mutex::default() }));
 }
 
 impl Workload for Demo {
@@ -78,7 +81,7 @@ impl Workload for Demo {
         let address = socket.local_addr()?;
         self.sites.lock().insert(machine.clone(), address);
         let path = std::path::absolute(dir.join(NAME).join("live"))?;
-        listener::start(socket, site::router(path.clone()), Limits::default(), None, tasks);
+        listener::start(socket, site::router(path.clone(), self.allowed_hosts.clone()), Limits::default(), None, tasks);
         let name = format!("{OWNER}/{NAME}").parse().map_err(io::Error::other)?;
         let attributes = Attributes::default();
         let deployment = Deployment { name, path, check: None, reload: None, timeout: START_TIMEOUT, attributes };

@@ -1,7 +1,7 @@
 //! Loads the server's HTTPS certificate, and renews the one that it issues to itself.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use grapevine_api::public_url::AllowedHost;
 use grapevine_base::blocking::spawn_blocking;
@@ -17,6 +17,8 @@ use crate::commands::BadInput;
 
 /// How often the server looks for a new address, and whether the certificate is due.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
+/// How many times in that interval the server checks whether its clock was set.
+const CLOCK_CHECKS: u32 = 60;
 
 /// Returns `None` if TLS is disabled.
 pub(super) fn certificate(flags: &Serve, tasks: &Tasks) -> Result<Option<ServerCertificate>, BadInput> {
@@ -35,16 +37,28 @@ pub(super) fn certificate(flags: &Serve, tasks: &Tasks) -> Result<Option<ServerC
 
 fn issue(flags: &Serve) -> Result<(PathBuf, PathBuf), TrustError> {
     let names = flags.allowed_host.iter().map(|host| host.name().to_owned());
-    let own = AllowedHost::own(flags.port).into_iter().map(|host| host.name().to_owned()).collect();
-    self_signed::files_with_host_names(&flags.data_dir, flags.host, names, own)
+    let own = AllowedHost::own(flags.port).map(|host| host.name().to_owned());
+    let advertised = flags.advertise.map(|address| address.ip().to_string());
+    self_signed::files_with_host_names(&flags.data_dir, flags.host, names, own.into_iter().chain(advertised).collect())
 }
 
 async fn renew(flags: Box<Serve>) {
     loop {
-        sleep(timers::scaled(RENEWAL_INTERVAL)).await;
+        wait_for_next_check().await;
         let flags = flags.clone();
         if let Ok(Err(error)) = spawn_blocking(move || issue(&flags)).await {
             warn!("failed to renew the HTTPS certificate: {}", explain(&error));
+        }
+    }
+}
+
+/// Returns early if the clock jumps. A machine that boots with a wrong date issues a certificate that no client accepts.
+async fn wait_for_next_check() {
+    for _ in 0..CLOCK_CHECKS {
+        let before = SystemTime::now();
+        sleep(timers::scaled(RENEWAL_INTERVAL) / CLOCK_CHECKS).await;
+        if before.elapsed().unwrap_or(Duration::MAX) > RENEWAL_INTERVAL {
+            return;
         }
     }
 }

@@ -21,6 +21,7 @@ use grapevine_base::rlimit;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_lab::concurrency::Lab;
+use grapevine_net::dial::HostPort;
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_net::tls::{ServerCertificate, Trust};
 use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
@@ -89,24 +90,21 @@ pub(super) async fn run(
     };
     shared_storage::record_cluster(&store, &cluster).await?;
     store.start_upkeep(&tasks);
-    let rollout_changes = store.rollout_changes();
     let accounts = shared_storage::follow_accounts(&flags.data_dir, &store, &tasks).await?;
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
     let config = supervisor_config(&flags, cluster, &store, transfers);
     let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
+    let config = http_config(&flags, limits, certificate.is_some(), bound);
+    let announcer = notifier.attach(&store, supervisor.fleet(), &config, bound, &monitor);
+    supervisor.fleet().drive_rollouts_in(store.clone());
     demo::equip(&supervisor, &flags, requires_auth);
     let started = unless_stopped(&mut signals, supervisor.begin(flags.peers, &hub, &tasks)).await.transpose();
     let Some(()) = started.context("failed to start the local peers")? else {
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
-    if is_restored {
-        let data_dir = flags.data_dir.clone();
-        Recovery { data_dir, store: store.clone(), supervisor: supervisor.clone(), hub: hub.clone() }.start(&tasks);
-    } else {
-        reconcile_with_peers(&store, &supervisor).await;
-    }
+    catch_up(&flags, is_restored, &store, &supervisor, &hub, &tasks).await;
     let bridge_tasks = tasks.child();
     let parts = PipelineParts::new(&store, &hub, &supervisor, (&tasks, &bridge_tasks));
     let (bridge, depths) = parts.start_with(&flags, broker.clone())?;
@@ -119,14 +117,13 @@ pub(super) async fn run(
         depths,
         keys: InFlightKeys::default(),
         accounts,
-        config: http_config(flags, limits, certificate.is_some(), bound),
+        config,
         store: store.clone(),
         hub: hub.clone(),
         swarm: supervisor.clone(),
         tasks: tasks.clone(),
     };
-    let announcer = notifier.start(&state, rollout_changes, bound, &monitor);
-    let router = PREDICTOR.serve(announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor)));
+    let router = PREDICTOR.serve(announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor), &tasks));
     demo::prepare(&router, &store, &supervisor).await?;
     log_ready(scheme, bound, &advice);
     listener::start(listener, router, limits, certificate, &tasks);
@@ -136,6 +133,16 @@ pub(super) async fn run(
     stop_activity(&monitor, &hub, &bridge_tasks, lab).await;
     ShutdownSequence { bridge, supervisor, tasks, store }.run().await;
     Ok(())
+}
+
+/// Compares the catalogue with what the peers have. After a restore, the recovery continues in the background.
+async fn catch_up(flags: &Serve, is_restored: bool, store: &Store, supervisor: &Supervisor, hub: &Hub, tasks: &Tasks) {
+    if is_restored {
+        let data_dir = flags.data_dir.clone();
+        Recovery { data_dir, store: store.clone(), supervisor: supervisor.clone(), hub: hub.clone() }.start(tasks);
+    } else {
+        reconcile_with_peers(store, supervisor).await;
+    }
 }
 
 /// Must precede the [`ShutdownSequence`].
@@ -170,16 +177,16 @@ fn host(flags: &Serve, https: Option<ServerCertificate>) -> Host {
 }
 
 /// Also tells `cluster invite` about the downloads.
-fn http_config(flags: Serve, limits: Limits, uses_tls: bool, bound: SocketAddr) -> HttpConfig {
+fn http_config(flags: &Serve, limits: Limits, uses_tls: bool, bound: SocketAddr) -> HttpConfig {
     if let Some(directory) = flags.downloads.as_ref().filter(|directory| !directory.join(INSTALLER).is_file()) {
         warn!("--downloads {} has no {INSTALLER}; copy the files of `make dist` there", directory.display());
     }
-    let config = HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host)
-        .under(flags.base_path)
+    let config = HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host.clone())
+        .under(flags.base_path.clone())
         .with_limits(limits)
-        .behind(Proxies::new(flags.trusted_proxy, flags.user_header))
+        .behind(Proxies::new(flags.trusted_proxy.clone(), flags.user_header.clone()))
         .without_experiments(flags.no_experiments)
-        .with_downloads(flags.downloads)
+        .with_downloads(flags.downloads.clone())
         .encrypting(uses_tls);
     if let Err(error) = Offer::save(&config, bound, &flags.data_dir) {
         warn!("failed to record --downloads for `cluster invite`: {error}");
@@ -347,12 +354,16 @@ async fn start_supervisor(
     }
     fleet.record_deployments_in(store.clone()).await.context("failed to load the live versions")?;
     fleet.presume_slots(store, is_restored).await.context("failed to reserve the machines' slots")?;
-    fleet.drive_rollouts_in(store.clone());
-    if is_restored {
-        config.contacts.extend(recovery::contacts(&fleet));
+
+    // An address in the backup may have passed to another fleet. Only a cluster would keep that one out if it were a seed.
+    let mut recalled = if is_restored { recovery::contacts(&fleet) } else { Vec::new() };
+    if config.cluster.role().is_some() {
+        config.contacts.append(&mut recalled);
     }
+
     let name = flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned);
     let supervisor = Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks);
+    supervisor.recall(recalled.iter().filter_map(HostPort::addr).collect()).await?;
     supervisor.shared_blobs().zoning().set(flags.zone.clone());
     Ok(supervisor)
 }

@@ -40,6 +40,7 @@ pub(super) fn check_config(Check { file, label }: &Check) -> anyhow::Result<()> 
 fn check_fleet(dir: &Path, labels: &Labels) -> anyhow::Result<()> {
     let Definitions { targets, mut problems } = fleet::read(dir, labels, Vec::new());
     problems.extend(fleet::find_misplaced(dir));
+    problems.dedup();
     if !problems.is_empty() {
         return Err(BadInput::Config(ConfigError::Flags(printable(&problems.join("; ")))).into());
     }

@@ -27,8 +27,8 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_TOTAL_BYTES: u64 = 4 << 20;
 /// Number of problems that are reported.
 const MAX_PROBLEMS: usize = 10;
-/// The extensions that say that a file's tables are not meant to apply.
-const INACTIVE: [&str; 5] = ["bak", "disabled", "example", "md", "orig"];
+/// The extensions that say that a file's tables are not meant to apply, and those of editors' and `patch`'s leftovers.
+const INACTIVE: [&str; 11] = ["bak", "disabled", "example", "md", "old", "orig", "rej", "save", "swo", "swp", "tmp"];
 const NO_DIRECTORY: &str = "the fleet configuration must be a directory of *.toml files";
 /// Pushing the wrong directory must not remove every deployment.
 const NO_FILE: &str = "the directory has no *.toml file at its top; to deploy nothing, keep an empty one";
@@ -69,10 +69,13 @@ struct Machine<'a> {
 /// Adds the deployments of a machine with `labels` to `local`. Blocking.
 pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitions {
     let machine = Machine { labels, is_remote: false, is_visible: &|_| true };
-    match list(dir) {
+    let mut definitions = match list(dir) {
         Ok(paths) => define(paths.iter().map(|path| read_document(path)), machine, local),
         Err(problem) => Definitions { targets: local, problems: vec![problem] },
-    }
+    };
+    // Grapevine 0.4.0 accepted every other misplaced file, so a machine only warns about those.
+    definitions.problems.extend(find_misplaced_among(dir, |name| is_toml(name) && name.iter().count() == 2));
+    definitions
 }
 
 fn define(
@@ -136,6 +139,10 @@ fn list(dir: &Path) -> Result<Vec<PathBuf>, String> {
 
 /// Describes a file with deployments that is not read. Moving or misnaming one must not remove them unnoticed.
 pub(crate) fn find_misplaced(dir: &Path) -> Option<String> {
+    find_misplaced_among(dir, |_| true)
+}
+
+fn find_misplaced_among(dir: &Path, is_included: impl Fn(&Path) -> bool) -> Option<String> {
     let mut unvisited = visible_entries(dir).ok()?;
     unvisited.retain(|path| !is_toml(path));
     while let Some(path) = unvisited.pop() {
@@ -143,19 +150,26 @@ pub(crate) fn find_misplaced(dir: &Path) -> Option<String> {
         if found.is_dir() {
             unvisited.extend(visible_entries(&path).unwrap_or_default());
         }
+        let name = path.strip_prefix(dir).unwrap_or(&path);
         if found.is_file()
+            && is_included(name)
             && may_be_misplaced(&path, found.len())
             && fs::read(&path).is_ok_and(|it| has_deployments(&it))
         {
-            return Some(describe_misplaced(path.strip_prefix(dir).unwrap_or(&path)));
+            return Some(describe_misplaced(name));
         }
     }
     None
 }
 
 fn may_be_misplaced(name: &Path, size_bytes: u64) -> bool {
-    let is_inactive = name.extension().is_some_and(|it| INACTIVE.iter().any(|known| it.eq_ignore_ascii_case(known)));
-    size_bytes <= MAX_TOTAL_BYTES && !is_inactive
+    // Some editors number their leftovers, as nano does with `a.toml.save.1`.
+    let is_numbered = name.extension().is_some_and(|it| it.as_encoded_bytes().iter().all(u8::is_ascii_digit));
+    let unnumbered = if is_numbered { name.with_extension("") } else { name.to_owned() };
+    let is_inactive =
+        unnumbered.extension().is_some_and(|it| INACTIVE.iter().any(|known| it.eq_ignore_ascii_case(known)));
+    let is_leftover = matches!(name.file_name().map(OsStr::as_encoded_bytes), Some([.., b'~'] | [b'#', .., b'#']));
+    size_bytes <= MAX_TOTAL_BYTES && !is_inactive && !is_leftover
 }
 
 fn describe_misplaced(name: &Path) -> String {

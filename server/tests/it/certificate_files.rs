@@ -120,6 +120,20 @@ fn own_certificate_follows_addresses_and_one_without_a_ca_is_never_replaced_sile
 }
 
 #[test]
+fn own_certificate_covers_the_advertised_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let [port] = free_ports();
+    for address in ["127.0.0.77", "127.0.0.78"] {
+        let flags = format!("--peer-port {port} --advertise {address}:{port} --tls-self-signed --data-dir data");
+        let server = start(Command::new(GRAPEVINE), dir.path(), &format!("serve --peers 0 --port 0 {flags}"));
+        server.wait_for_log(READY);
+        let der = pem::certificate(&fs::read(dir.path().join("data/tls.crt")).unwrap()).unwrap();
+        verify_server_name(&ParsedCertificate::try_from(&der).unwrap(), &address.try_into().unwrap()).unwrap();
+        assert!(server.terminate().success());
+    }
+}
+
+#[test]
 fn running_server_renews_its_certificate_and_clients_keep_their_files() {
     require(&["curl"]);
     let dir = tempfile::tempdir().unwrap();

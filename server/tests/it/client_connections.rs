@@ -104,6 +104,23 @@ fn mistyped_urls_are_refused_before_connecting() {
 }
 
 #[test]
+fn wrong_scheme_or_certificate_name_fails_at_once_with_the_remedy() {
+    let (fleet, trust) = https_server();
+    let workspace = Workspace::new(&fleet);
+    let proxy = ForwardProxy::start(fleet.port);
+    workspace.write("app", "content");
+    for (flags, remedy) in [
+        (format!("--url http://127.0.0.1:{}", fleet.port), "begin its URL with https://"),
+        (format!("--url https://127.0.0.77:{} --proxy {} {trust}", fleet.port, proxy.url), "--allowed-host"),
+    ] {
+        for command in ["push app", "pull app copy", "ls", "status", "republish", "watch"] {
+            let Outcome { stderr, .. } = workspace.expect(1, &format!("{command} {flags}"));
+            assert!(stderr.contains(remedy) && !stderr.contains("retrying"), "{command}: {stderr}");
+        }
+    }
+}
+
+#[test]
 fn password_in_the_url_is_sent_unless_a_token_needs_the_header() {
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);

@@ -2,18 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::process::Command;
 
+use grapevine_base::log_lines::READY;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::prerequisites::require;
+use grapevine_testbed::prerequisites::{program, require};
+use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::eventually;
 use reqwest::{Client, StatusCode};
 use serde_json::Value;
 use shared::wire::accounts::UserRole;
 
 use crate::access::add_user_with_token;
+use crate::support::unshare::unshare;
 
 /// Starts the demonstration, and waits until the sample site is live.
 pub(crate) async fn start(machines: u32) -> (Fleet, String) {
@@ -89,8 +93,18 @@ async fn site_serves_nothing_outside_its_release_and_runs_no_scripts() {
     assert_eq!(fetch(&format!("{site}link")).await, None);
     assert_eq!(fetch(&format!("{site}my%20page")).await.as_deref(), Some("mine"));
     let escape = format!("{site}{}{}", "../".repeat(20), workspace.path("secret").display());
-    let output = std::process::Command::new("curl").args(["-s", "--path-as-is", &escape]).output().unwrap();
+    let output = Command::new("curl").args(["-s", "--path-as-is", &escape]).output().unwrap();
     assert_eq!(output.stdout, b"not found\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn site_refuses_a_foreign_host() {
+    let (fleet, _) = start(1).await;
+    let site = site(&fleet, "web-1").await;
+    for (host, status) in [("localhost:8080", 200), ("other.example", 403), ("127.0.0.1.example", 403)] {
+        let response = Client::new().get(&site).header("host", host).send().await.unwrap();
+        assert_eq!(response.status().as_u16(), status, "{host}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,7 +149,7 @@ async fn demonstration_is_left_out_of_a_server_that_others_can_use() {
 fn demonstration_is_left_out_beyond_loopback() {
     require(&["ip"]);
     for flag in ["--host", "--peer-host"] {
-        let mut command = crate::support::unshare::unshare(&["--net"]);
+        let mut command = unshare(&["--net"]);
         let dir = tempfile::tempdir().unwrap();
         command.current_dir(&dir).args([
             "sh",
@@ -145,7 +159,55 @@ fn demonstration_is_left_out_beyond_loopback() {
             env!("CARGO_BIN_EXE_grapevine"),
         ]);
         let args = ["serve", "--demo", "--peers", "0", "--allow-unauthenticated", flag, "0.0.0.0"];
-        let server = grapevine_testbed::process::Process::start_via(command, &args);
+        let server = Process::start_via(command, &args);
         server.wait_for_log("leaving out the demonstration, because this server listens beyond loopback");
     }
+}
+
+/// Returns a `grapevine` command that has no `/proc`, and whose Linux-only calls fail as they do on macOS. strace cannot
+/// refuse a single flag, so `O_TMPFILE` and `O_DIRECT` still work.
+fn without_linux() -> Command {
+    const CALLS: &str = "copy_file_range,/fadvise64,fallocate,memfd_create,prctl,sendfile,statx,syncfs";
+    let mut command = unshare(&["--mount"]);
+    command.args(["sh", "-c", "mount -t tmpfs none /proc && exec \"$@\"", "sh", &program("strace")]);
+    command.args(["-Dfqq", "-o/dev/null", "--seccomp-bpf", &format!("--trace={CALLS}")]);
+    command.args([&format!("--inject={CALLS}:error=ENOSYS"), env!("CARGO_BIN_EXE_grapevine")]);
+    command
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn push_deployment_and_pull_work_without_linux_calls_or_proc() {
+    let mut fleet = Fleet::open(2, &[]);
+    fleet.user = "demo";
+    fleet.server.stop();
+    let port = |addr: &str| addr.rsplit(':').next().unwrap().to_owned();
+    let mut serve = without_linux();
+    serve.args(["serve", "--demo", "--peers", "2", "--data-dir"]).arg(fleet.server.dir());
+    let server = Process::start_via(serve, &["--port", &port(&fleet.url), "--peer-port", &port(&fleet.server.addr)]);
+    server.wait_for_log(READY);
+    wait_until_live(&fleet, 2, 1).await;
+
+    let workspace = workspace(&fleet, "second");
+    let run = |args: &str| {
+        let mut client = without_linux();
+        client.args(args.split(' ')).args(["--user", "demo"]).current_dir(workspace.path(""));
+        client.env("GRAPEVINE_URL", &fleet.url).env("XDG_CACHE_HOME", workspace.path("cache"));
+        let output = client.output().unwrap();
+        assert!(output.status.success(), "{args}: {output:?}");
+    };
+
+    // The second push shares chunks with the first.
+    let mut text: String = (0..400_000).map(|number: u32| number.to_string()).collect();
+    for _ in 0..2 {
+        text.push('!');
+        workspace.write("site/large", &text);
+        run("push site --now --wait 1m");
+        let url = site(&fleet, "web-2").await + "large";
+        assert!(fetch(&url).await.is_some_and(|served| served == text));
+    }
+
+    run("push site/large");
+    run("pull large file");
+    run("pull site tree");
+    assert!(workspace.read("file") == text && workspace.read("tree/large") == text);
 }

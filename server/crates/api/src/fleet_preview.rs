@@ -1,4 +1,4 @@
-//! The interface between a dry run and the parser of fleet configurations, which belongs to the command. Internal.
+//! The interface between an upload and the parser of fleet configurations, which belongs to the command. Internal.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,7 +21,11 @@ use crate::middleware::rights::Rights;
 
 /// Validates a fleet configuration, and predicts its effects. Blocking.
 #[derive(Debug, Clone, Copy)]
-pub struct Predictor(pub fn(Proposal) -> Result<FleetPreviewOut, PreviewError>);
+pub struct Predictor {
+    pub predict: fn(Proposal) -> Result<FleetPreviewOut, PreviewError>,
+    /// Describes a file whose deployments no machine would read.
+    pub find_misplaced: fn(Archive) -> Result<Option<String>, DirectoryError>,
+}
 
 /// An uploaded fleet configuration, and the machines that would get it.
 #[derive(Debug)]
@@ -53,7 +57,7 @@ pub enum PreviewError {
     Archive(#[from] DirectoryError),
 }
 
-/// Extractor for the parts of a request that only a dry run needs.
+/// Extractor for the parts of a request that the checks of a fleet configuration need.
 #[derive(Debug)]
 pub(crate) struct DryRun {
     /// `None` in a router that another program has built.

@@ -71,16 +71,17 @@ use crate::monitor::{Components, Monitor};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
 use crate::routes::{
-    accounts, commits, deliveries, diffs, download, entries, events, faults, files, health, history, lab, machines,
-    names, notifications, openapi, peers, policies, promote, recover, releases, replicas, republish, services, sets,
-    shares, signin, stream, troubleshooting,
+    accounts, chunks, commits, deliveries, diffs, download, entries, events, faults, files, health, history, lab,
+    machines, names, notifications, openapi, peers, policies, promote, recover, releases, replicas, republish,
+    services, sets, shares, signin, stream, troubleshooting,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 19] = [
+const UNRESERVED_ROUTES: [&str; 20] = [
     "/checks/{*name}",
+    "/checksums/{*name}",
     "/chunks/{*name}",
     "/commits/{key}",
     "/demo/{machine}",
@@ -285,7 +286,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(promote::promote))
         .routes(routes!(promote::retry))
         .routes(routes!(names::list_names))
-        .routes(routes!(names::list_chunks))
+        .routes(routes!(chunks::list_chunks))
+        .routes(routes!(chunks::checksums))
         .routes(routes!(names::check))
         .routes(routes!(commits::outcome))
         .routes(routes!(names::publish, names::download_name, names::delete_name))

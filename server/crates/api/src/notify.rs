@@ -1,6 +1,7 @@
 //! Tells the receivers of `serve --notify` about rollouts and deployments. Internal.
 //!
-//! The host that commits a change stores its message. Any host then sends it, and deletes it once it has been delivered.
+//! The host that commits a change stores its message in the same transaction. Any host then sends it, and deletes it once
+//! it has been delivered.
 
 mod chat;
 mod receiver;
@@ -16,6 +17,7 @@ use futures_util::future::join_all;
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
 use grapevine_base::names::QualifiedName;
+use grapevine_base::shutdown::Tasks;
 use grapevine_base::timers::scaled;
 use grapevine_control::notify::News;
 use grapevine_control::notify::absence::{Absences, GRACE_MS};
@@ -23,17 +25,19 @@ use grapevine_control::wire::notification::{Backlogs, Notification, NotifyEvent}
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State, Trial, TrialState};
+use grapevine_fleet::Fleet;
 use grapevine_net::tls::Trust;
+use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::rollouts::RolloutAnnouncer;
 use grapevine_storage::store::status::FileScope;
 use shared::gossip::runtime::millis;
 use shared::ids::{FileId, Version};
-use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tracing::{debug, warn};
+use tracing::debug;
 
-use crate::AppState;
+use crate::HttpConfig;
 use crate::monitor::Monitor;
 use crate::notify::receiver::Receiver;
 pub use crate::notify::receiver::ReceiverUrl;
@@ -54,12 +58,13 @@ pub struct Notifier {
 }
 
 /// The receivers of a running server.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Announcer {
-    state: AppState,
+    store: Store,
+    fleet: Fleet,
     /// The URL of the dashboard.
     dashboard: String,
-    senders: Arc<[Sender]>,
+    senders: Vec<Sender>,
     /// Announces that this host has stored a message.
     stored: watch::Sender<()>,
 }
@@ -71,29 +76,31 @@ impl Notifier {
         Ok(Self { receivers: receivers.collect::<Result<_, _>>()?, public_host })
     }
 
-    /// `changes` must have been subscribed to before the first step of a rollout.
-    pub fn start(
+    /// Makes `store` record the messages about rollouts. Call it before the first step of a rollout, and keep the result
+    /// until after the last.
+    pub fn attach(
         self,
-        state: &AppState,
-        changes: broadcast::Receiver<(Rollout, Note)>,
+        store: &Store,
+        fleet: &Fleet,
+        config: &HttpConfig,
         bound: SocketAddr,
         monitor: &Monitor,
-    ) -> Announcer {
-        let dashboard = self.origin(state, bound) + &state.config.base_path.join("/ui/");
-        let sender = |receiver| Sender { receiver, store: state.store.clone(), monitor: monitor.clone() };
+    ) -> Arc<Announcer> {
+        let dashboard = self.origin(config, bound) + &config.base_path.join("/ui/");
+        let sender = |receiver| Sender { receiver, store: store.clone(), monitor: monitor.clone() };
         let senders = self.receivers.into_iter().map(sender).collect();
-        let announcer = Announcer { state: state.clone(), dashboard, senders, stored: watch::Sender::new(()) };
+        let stored = watch::Sender::new(());
+        let announcer = Arc::new(Announcer { store: store.clone(), fleet: fleet.clone(), dashboard, senders, stored });
         if !announcer.senders.is_empty() {
-            let work = announcer.clone().run(changes);
-            state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(Box::pin(work)));
+            store.announce_rollouts_with(&announcer);
         }
         announcer
     }
 
-    fn origin(&self, state: &AppState, bound: SocketAddr) -> String {
-        let scheme = if state.config.uses_tls { "https" } else { "http" };
+    fn origin(&self, config: &HttpConfig, bound: SocketAddr) -> String {
+        let scheme = if config.uses_tls { "https" } else { "http" };
         match &self.public_host {
-            Some(host) if state.config.proxies.is_configured() => format!("https://{}", host.authority(None)),
+            Some(host) if config.proxies.is_configured() => format!("https://{}", host.authority(None)),
             Some(host) => format!("{scheme}://{}", host.authority(Some(bound.port()))),
             None if bound.ip().is_unspecified() => {
                 let own = AllowedHost::own(bound.port()).map(|own| own.authority(None));
@@ -105,14 +112,17 @@ impl Notifier {
 }
 
 impl Announcer {
-    async fn run(self, changes: broadcast::Receiver<(Rollout, Note)>) {
-        let senders = join_all(self.senders.iter().map(|sender| sender.run(self.stored.subscribe())));
-        tokio::join!(senders, self.follow_rollouts(changes), self.follow_deployments(), self.follow_absences());
+    /// Starts to send messages, and lets the server's `router` send test messages.
+    pub fn serve(self: &Arc<Self>, router: Router, tasks: &Tasks) -> Router {
+        if !self.senders.is_empty() {
+            tasks.spawn(tasks.token().clone().run_until_cancelled_owned(Box::pin(Arc::clone(self).run())));
+        }
+        router.layer(Extension(Arc::clone(self)))
     }
 
-    /// Lets the server's `router` send test messages.
-    pub fn serve(self, router: Router) -> Router {
-        router.layer(Extension(self))
+    async fn run(self: Arc<Self>) {
+        let senders = join_all(self.senders.iter().map(|sender| sender.run(self.stored.subscribe())));
+        tokio::join!(senders, self.follow_deployments(), self.follow_absences());
     }
 
     /// Sends a test message to each receiver at once. Returns why they have not accepted it, or `None` without receivers.
@@ -125,37 +135,12 @@ impl Announcer {
         (!results.is_empty()).then(|| results.into_iter().filter_map(|it| Some(it.err()?.reason)).collect())
     }
 
-    async fn follow_rollouts(&self, mut changes: broadcast::Receiver<(Rollout, Note)>) {
-        loop {
-            match changes.recv().await {
-                Ok((rollout, note)) => {
-                    let update = &rollout.candidate.update;
-                    let Some((news, owner)) = rollout_news(&rollout).zip(update.owner.as_ref()) else { continue };
-                    let names =
-                        [format!("{owner}/{}", update.name)].into_iter().chain(note.with.into_iter().map(|it| it.name));
-                    let message = self.describe(news, names.collect(), note.publisher);
-                    let store = || {
-                        let queue = self.queue(vec![message.clone()]);
-                        self.state.store.change_backlogs(|backlogs, _now_ms| queue(backlogs))
-                    };
-                    // The store reports outages and full disks.
-                    while store().await.is_err() {
-                        sleep(GATHER_TIME).await;
-                    }
-                    self.stored.send_replace(());
-                }
-                Err(RecvError::Lagged(count)) => warn!("[Notify] missed {count} changes of rollouts"),
-                Err(RecvError::Closed) => return,
-            }
-        }
-    }
-
     async fn follow_deployments(&self) {
         let mut due = BTreeMap::new();
         loop {
             sleep(POLL_INTERVAL).await;
             let now = Instant::now();
-            for file in self.state.swarm.fleet().take_changed_deployments() {
+            for file in self.fleet.take_changed_deployments() {
                 let at = due.entry(file).or_insert(now + GATHER_TIME);
                 *at = (now + GATHER_TIME).min(*at);
             }
@@ -177,12 +162,12 @@ impl Announcer {
 
     /// Announces what is new. Returns when to look again, even if no machine reports.
     async fn review(&self, file: &FileId) -> Result<Option<Duration>, StoreError> {
-        let store = &self.state.store;
+        let store = &self.store;
         let (latest, _) = store.file_in(FileScope::All, file.clone(), None).await?;
         let before = store.announced(file.clone()).await?;
         let mut after = before.clone();
         let mut messages = Vec::new();
-        for news in after.update(latest.version, &self.state.swarm.fleet().findings(&latest), clock::now_ms()) {
+        for news in after.update(latest.version, &self.fleet.findings(&latest), clock::now_ms()) {
             let Note { publisher, .. } = store.note_of(file.clone(), news.version).await?;
             messages.push(self.describe(news, vec![format!("{}/{}", latest.owner, latest.name)], publisher));
         }
@@ -211,8 +196,8 @@ impl Announcer {
     }
 
     async fn review_absences(&self, absences: &mut Absences, now_ms: u64) -> Result<(), StoreError> {
-        let before = self.state.store.backlogs().await?.absent;
-        let found = self.state.swarm.fleet().attendance(&before);
+        let before = self.store.backlogs().await?.absent;
+        let found = self.fleet.attendance(&before);
         let mut after = before.clone();
         let news = absences.review(&mut after, &found, now_ms, millis(scaled(Duration::from_millis(GRACE_MS))));
         if after == before {
@@ -226,7 +211,7 @@ impl Announcer {
                 queue(backlogs);
             }
         };
-        self.state.store.change_backlogs(replace).await?;
+        self.store.change_backlogs(replace).await?;
         self.stored.send_replace(());
         Ok(())
     }
@@ -243,9 +228,26 @@ impl Announcer {
             _ => String::new(),
         };
         let keys = names.iter().filter_map(|name| Some(name.parse::<QualifiedName>().ok()?.key()));
-        let services: BTreeSet<_> = keys.flat_map(|key| self.state.swarm.fleet().declared(key).names).collect();
+        let services: BTreeSet<_> = keys.flat_map(|key| self.fleet.declared(key).names).collect();
         let url = format!("{}{page}", self.dashboard);
         news.describe(names, services.into_iter().collect(), publisher, url, clock::rfc3339(clock::now_ms()))
+    }
+}
+
+impl RolloutAnnouncer for Announcer {
+    fn message(&self, rollout: &Rollout, note: Note) -> Option<Notification> {
+        let update = &rollout.candidate.update;
+        let first = format!("{}/{}", update.owner.as_ref()?, update.name);
+        let names = [first].into_iter().chain(note.with.into_iter().map(|it| it.name));
+        Some(self.describe(rollout_news(rollout)?, names.collect(), note.publisher))
+    }
+
+    fn receiver_count(&self) -> usize {
+        self.senders.len()
+    }
+
+    fn committed(&self) {
+        self.stored.send_replace(());
     }
 }
 

@@ -1,6 +1,7 @@
 //! A pool of PostgreSQL connections.
 
 mod connector;
+mod passfile;
 mod session;
 mod url;
 mod values;
@@ -33,6 +34,17 @@ const POOLED: usize = POOL_SIZE - 1;
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the pool stays smaller after a pooler has not admitted another connection.
 const SHRINK_TIME: Duration = Duration::from_mins(1);
+/// The variables with which libpq would restrict a connection. They cause only a warning, because they may be meant for
+/// other programs.
+const UNSUPPORTED_VARIABLES: [&str; 7] = [
+    "PGGSSENCMODE",
+    "PGREQUIREAUTH",
+    "PGREQUIREPEER",
+    "PGREQUIRESSL",
+    "PGSSLCRL",
+    "PGSSLCRLDIR",
+    "PGSSLMINPROTOCOLVERSION",
+];
 
 pub struct Postgres {
     pool: managed::Pool<Connector>,
@@ -56,6 +68,12 @@ impl Postgres {
     pub fn new(url: &str) -> Result<Self, ConfigError> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
         let settings = url::parse(url, variable).map_err(ConfigError::Database)?;
+        for name in UNSUPPORTED_VARIABLES {
+            if variable(name).is_some() {
+                warn!("[Store] {name} is not supported, and does not apply to connections to the database");
+            }
+        }
+
         let transport: Box<dyn Connect> = match settings.tls {
             None => Box::new(ConfigConnectImpl { tls: NoTls }),
             Some(tls) => {

@@ -154,7 +154,8 @@ pub fn handshake_error(host: &str, error: &io::Error) -> io::Error {
     }
     let hint = match cause {
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { .. })) => {
-            "; connect with one of those names, or reissue the certificate"
+            "; connect with one of those names, or reissue the certificate (if a Grapevine server issued it, add the \
+             name to that server's --allowed-host)"
         }
         Some(rustls::Error::InvalidCertificate(reason)) if format!("{reason:?}").contains("CaUsedAsEndEntity") => {
             "; the server presented a CA certificate: recreate it with -addext basicConstraints=critical,CA:FALSE"

@@ -59,22 +59,20 @@ pub mod turns;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::events::Hub;
 use grapevine_base::identity::Key;
 use grapevine_base::log_throttle::LogThrottle;
-use grapevine_control::wire::releases::Note;
-use grapevine_control::wire::rollout::Rollout;
 use parking_lot::Mutex;
 use shared::hybrid_clock::{Clock, Stamp};
 use shared::ids::{ContentHash, FileId, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
 use shared::wire::rest::FileOrder;
-use tokio::sync::{Semaphore, broadcast, watch};
+use tokio::sync::{Semaphore, watch};
 use uuid::Uuid;
 
 use crate::blobs::BlobStore;
@@ -169,7 +167,7 @@ struct StoreInner {
     /// Files for which peers have newer versions than the catalogue.
     divergence: Mutex<Divergence>,
     peer_seals: Mutex<PeerSeals>,
-    rollout_changes: broadcast::Sender<(Rollout, Note)>,
+    announcer: Mutex<Option<Weak<dyn rollouts::RolloutAnnouncer>>>,
 }
 
 impl StoreInner {
@@ -202,7 +200,7 @@ impl StoreInner {
             lock: InodeGuard::of([dir.join(LOCK_FILE)]),
             divergence: Mutex::default(),
             peer_seals: Mutex::default(),
-            rollout_changes: broadcast::Sender::new(rollouts::MAX_UNREAD_CHANGES),
+            announcer: Mutex::default(),
         }
     }
 }

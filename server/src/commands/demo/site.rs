@@ -1,13 +1,18 @@
 //! The web server of one machine in the demonstration.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use axum::body::Body;
 use axum::http::StatusCode;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Router, extract};
+use grapevine_api::HttpConfig;
+use grapevine_api::middleware::origin_check;
+use grapevine_api::public_url::AllowedHost;
 use tokio::fs::{File, canonicalize};
 use tokio_util::io::ReaderStream;
 
@@ -15,11 +20,14 @@ use tokio_util::io::ReaderStream;
 const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self'; form-action 'none'";
 
 /// Serves the files of the release to which the symlink `live` leads.
-pub(super) fn router(live: PathBuf) -> Router {
+pub(super) fn router(live: PathBuf, allowed_hosts: Vec<AllowedHost>) -> Router {
     let respond = async move |path: Option<extract::Path<String>>| {
         send(&live, path.as_deref().map_or("", String::as_str)).await.ok_or((StatusCode::NOT_FOUND, "not found\n"))
     };
-    Router::new().route("/", get(respond.clone())).route("/{*path}", get(respond))
+    let pages: Router = Router::new().route("/", get(respond.clone())).route("/{*path}", get(respond));
+    // Otherwise any web page could read the site through DNS rebinding.
+    let loopback = HttpConfig::new(0, Ipv4Addr::LOCALHOST.into(), allowed_hosts);
+    pages.layer(from_fn_with_state(loopback, origin_check::check))
 }
 
 async fn send(live: &Path, path: &str) -> Option<Response> {

@@ -7,7 +7,8 @@ use std::path::Path;
 use grapevine_api::fleet_preview::{Archive, PreviewError};
 use grapevine_deploy::deploy::definitions::Definitions;
 use grapevine_deploy::deploy::target::Target;
-use shared::wire::directory::Kind;
+use shared::content::tree_index::Listed;
+use shared::wire::directory::{DirectoryError, Kind};
 use shared::wire::labels::Labels;
 
 use super::{
@@ -43,13 +44,9 @@ impl Configuration {
         while let Some(listed) = archive.next_entry()? {
             let name = Path::new(OsStr::from_bytes(&listed.entry.path));
             let size_bytes = if let Kind::File { size_bytes } = listed.entry.kind { Some(size_bytes) } else { None };
-            if name.iter().any(is_hidden) {
-                continue;
-            }
-            if !is_toml(name) || name.iter().count() > 1 {
-                let is_suspect = misplaced.is_none() && size_bytes.is_some_and(|it| may_be_misplaced(name, it));
-                if is_suspect && has_deployments(&archive.read(&listed)?) {
-                    misplaced = Some(describe_misplaced(name));
+            if !is_read(name) {
+                if misplaced.is_none() {
+                    misplaced = describe_if_misplaced(&archive, &listed)?;
                 }
                 continue;
             }
@@ -86,6 +83,27 @@ impl Configuration {
                 .map(|(key, table)| (lines.place(name, lines.blamed(key, "labels:")), deploy::selectors(table)))
         })
     }
+}
+
+/// Describes the first file whose deployments would not be read. Blocking.
+pub(super) fn find_misplaced(mut archive: Archive) -> Result<Option<String>, DirectoryError> {
+    while let Some(listed) = archive.next_entry()? {
+        if let Some(problem) = describe_if_misplaced(&archive, &listed)? {
+            return Ok(Some(problem));
+        }
+    }
+    Ok(None)
+}
+
+fn describe_if_misplaced(archive: &Archive, listed: &Listed) -> Result<Option<String>, DirectoryError> {
+    let name = Path::new(OsStr::from_bytes(&listed.entry.path));
+    let Kind::File { size_bytes } = listed.entry.kind else { return Ok(None) };
+    let is_suspect = !is_read(name) && !name.iter().any(is_hidden) && may_be_misplaced(name, size_bytes);
+    Ok((is_suspect && has_deployments(&archive.read(listed)?)).then(|| describe_misplaced(name)))
+}
+
+fn is_read(name: &Path) -> bool {
+    is_toml(name) && name.iter().count() == 1 && !is_hidden(name.as_os_str())
 }
 
 fn require(is_within_limit: bool, excess: &'static str) -> Result<(), PreviewError> {

@@ -16,10 +16,10 @@ use shared::format::{counted, listed, natural, truncated};
 use shared::wire::deployment::Attributes;
 use shared::wire::labels::Labels;
 
-use super::archive::Configuration;
+use super::archive::{Configuration, find_misplaced};
 use super::{MAX_PROBLEMS, Machine};
 
-pub(crate) const PREDICTOR: Predictor = Predictor(predict);
+pub(crate) const PREDICTOR: Predictor = Predictor { predict, find_misplaced };
 
 /// With the wait for memory, this stays below the minute after which the CLI and nginx give up on a response.
 const MAX_TIME: Duration = Duration::from_secs(20);

@@ -31,7 +31,13 @@ async fn assert_refuses_writes(fleet: &Fleet) {
     let upload = fleet.request(Method::POST, "/files").multipart(form("uploaded", "x", "x")).send().await.unwrap();
     assert_eq!(upload.headers()["retry-after"], "1");
     assert_problem(upload, 503, "restoring").await;
-    for (method, path) in [(Method::GET, "/commits/k"), (Method::POST, "/checks/x")] {
+    for (method, path) in [
+        (Method::GET, "/commits/k"),
+        (Method::POST, "/checks/x"),
+        (Method::POST, "/sets"),
+        (Method::PUT, "/policies/x"),
+        (Method::POST, "/services/x/restart"),
+    ] {
         assert_problem(fleet.request(method, path).send().await.unwrap(), 503, "restoring").await;
     }
     assert_eq!(fleet.request(Method::GET, "/ready").send().await.unwrap().status(), 503);

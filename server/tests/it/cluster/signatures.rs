@@ -81,9 +81,8 @@ fn renamed(update: &FileUpdate) -> FileUpdate {
 #[tokio::test(flavor = "multi_thread")]
 async fn file_from_a_private_open_server_does_not_spread() {
     let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
-    outside_cluster(&mut deployment.member, &[], async |member| {
-        // The server dials, because the member backs off while its former neighbours refuse it.
-        let private = Fleet::open(0, &["--peer", &member.addr]);
+    let private = Fleet::open(0, &[]);
+    outside_cluster(&mut deployment.member, &["--peer", &private.server.addr], async |_| {
         let forged = private.upload(NAME, b"forged").await;
         private.wait_for_rollout(&forged, |rollout| rollout.counts.done == 1).await;
     })

@@ -24,6 +24,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::content::random_bytes;
+use crate::swarm::patches::stamped;
 
 const UNKNOWN_MANIFEST: ManifestHash = ManifestHash([7; 32]);
 const CLIENT_ID: PeerId = PeerId([9; 32]);
@@ -208,6 +209,30 @@ async fn patch_needs_proof_of_its_base_and_older_peers_still_get_leaves() {
         assert_eq!(ask(wrong).await, chunk.len_bytes, "byte {place}");
     }
     assert_eq!(ask(delta::sums(&one[..chunk.len_bytes as usize])).await, 4096);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moved_ranges_need_proof_of_the_whole_old_version() {
+    let fleet = Fleet::open(0, &[]);
+    let one = stamped(1, 1 << 20);
+    let mut two = stamped(2, 1 << 20);
+    two.rotate_left(1 << 19);
+    fleet.replace(&fleet.upload("a", &one).await, &two).await;
+    let [old, new] = [&one, &two].map(|content| manifest_of(content));
+    let chunk = new.chunk(0).unwrap();
+    let ask = async |base: Base| {
+        let near = vec![Near { chunk: 0, sums: Blob(base.encode()) }];
+        let chunks = Run { first: 0, count: 1 };
+        let request = ContentMessage::AskChunks { request: 1, manifest: new.name(), chunks, near };
+        first_response(&fleet, ACCEPTS_ZSTD, new.name(), request).await.follow_bytes()
+    };
+
+    let base = Base::choose(&chunk, new.size_bytes(), &old, &Matches::default()).unwrap();
+    assert!((1..500).contains(&ask(base.with_moves(&old, chunk.hash)).await));
+    // That patch is cached now.
+    for unproven in [base, base.with_moves(&new, chunk.hash), base.with_moves(&old, new.chunk(1).unwrap().hash)] {
+        assert_eq!(ask(unproven).await, chunk.len_bytes, "{unproven:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -69,7 +69,7 @@ fn deployments_in_a_file_that_is_not_read_are_refused() {
         let workspace = Workspace::offline();
         workspace.write("fleet/a.toml", "");
         workspace.write("fleet/tools/pyproject.toml", "[project]");
-        for inactive in ["README.md", "b.toml.disabled"] {
+        for inactive in ["README.md", "b.toml.disabled", "b.toml~", "#b.toml#", "b.toml.~1~", "b.toml.save"] {
             workspace.write(&format!("fleet/{inactive}"), SHOP);
         }
         workspace.run("config check fleet");

@@ -269,3 +269,27 @@ async fn admin_sets_a_policy_without_naming_its_owner() {
     administer("user add bob --role user");
     assert!(!run("bob", "machines").stdout.contains("alice/fleet"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn misplaced_file_is_refused_at_a_push_but_does_not_stop_a_new_machine() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let workspace = &operator.workspace;
+    operator.define("shop", &["web"], "health", "");
+    for name in ["shop.toml~", "#shop.toml#", "shop.toml.save.1", "a.toml.j2"] {
+        workspace.write(&format!("fleet/{name}"), workspace.read("fleet/shop.toml"));
+    }
+    // Until a machine follows the name, the server does not know that it is a fleet configuration.
+    workspace.run("push fleet");
+    operator.push("shop", "one", "", 0);
+
+    let machine = Operator::machine(&fleet, "web", &[]).await;
+    operator.wait_for_page("web/shop", "one").await;
+    machine.process().wait_for_log("a.toml.j2 is not a *.toml file");
+    eventually("the machine has reported", async || operator.deployments("web").len() == 2).await;
+
+    workspace.write("fleet/empty.toml", "");
+    workspace.refuses("push fleet", "a.toml.j2 is not a *.toml file");
+    fs::remove_file(workspace.path("fleet/a.toml.j2")).unwrap();
+    operator.push_configuration(0);
+}

@@ -111,6 +111,23 @@ async fn loss_of_every_machine_is_announced_once_even_if_the_server_restarts_bef
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_abort_is_announced_after_a_crash() {
+    let receiver = Receiver::start().await;
+    let mut fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
+    fleet.server.variables.push(timers_divided_by(3));
+    fleet.server.restart();
+    let web = Web::start(&fleet, 1, "1s", "--soak 10m").await;
+    web.push("good 2", "", 0);
+
+    (0..100).for_each(|_| receiver.refuse(StatusCode::SERVICE_UNAVAILABLE));
+    web.workspace.run("rollout abort site");
+    fleet.server.kill();
+    fleet.server.restart();
+    receiver.recover();
+    assert_eq!(receiver.expect(&[Aborted]).await.version, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn admin_sends_a_test_message() {
     require(&["curl"]);
     assert_eq!(Fleet::open(0, &[]).post("/notifications/test").await.status(), StatusCode::CONFLICT);

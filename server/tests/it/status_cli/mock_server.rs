@@ -64,6 +64,8 @@ fn unexpected_responses_give_a_clear_error() {
     for (sent, expected) in [
         (response("502 Bad Gateway", "<html>"), "502 Bad Gateway (a proxy cannot reach Grapevine"),
         (response("404 Not Found", "<html>"), "404 Not Found (not a Grapevine response"),
+        (response("400 Bad Request", "The plain HTTP request was sent to HTTPS port"), "begin its URL with https://"),
+        ("SSH-2.0-OpenSSH\r\n".to_owned(), "check the port"),
         (response("200 OK", "<html>"), "check the server URL"),
         (problem(404, "no-such-page", ""), "upgrade the server"),
         (problem(401, "no-token", "\x1b[2J"), "the server requires"),

@@ -6,7 +6,20 @@ use shared::format::truncated;
 use url::Url;
 
 const MAX_DISCORD_BYTES: usize = 2000;
-const TEAMS_DOMAINS: [&str; 3] = ["logic.azure.com", "api.powerplatform.com", "webhook.office.com"];
+const TEAMS_DOMAINS: [&str; 10] = [
+    "logic.azure.com",
+    "api.powerplatform.com",
+    "webhook.office.com",
+    // The clouds of the US government.
+    "logic.azure.us",
+    "api.gov.powerplatform.microsoft.us",
+    "api.high.powerplatform.microsoft.us",
+    "api.appsplatform.us",
+    "webhook.office365.us",
+    // The cloud in China.
+    "logic.azure.cn",
+    "api.powerplatform.partner.microsoftonline.cn",
+];
 
 pub(super) fn body(url: &Url, message: &Notification) -> Value {
     let host = format!(".{}", url.host_str().unwrap_or_default());
@@ -52,6 +65,12 @@ mod tests {
             ("https://chat.googleapis.com/v1/spaces/a/messages?key=b", "/text", false),
             ("https://prod-1.westus.logic.azure.com:443/workflows/a", card, true),
             ("https://a.b.environment.api.powerplatform.com/powerautomate/a", card, true),
+            ("https://prod-1.usgovtexas.logic.azure.us:443/workflows/a", card, true),
+            ("https://a.b.environment.api.gov.powerplatform.microsoft.us/powerautomate/a", card, true),
+            ("https://a.b.environment.api.high.powerplatform.microsoft.us/powerautomate/a", card, true),
+            ("https://a.b.environment.api.appsplatform.us/powerautomate/a", card, true),
+            ("https://agency.webhook.office365.us/webhookb2/a", card, true),
+            ("https://prod-1.chinaeast2.logic.azure.cn/workflows/a", card, true),
         ] {
             let body = body(&url.parse().unwrap(), &message);
             assert_eq!(body.pointer(pointer), Some(&json!(message.text)), "{url}");

@@ -14,6 +14,7 @@ use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
 use serde::Deserialize;
 use shared::content::manifest::Manifest;
+use shared::format::printable;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::directory::DirectoryError;
 use shared::wire::labels::Labels;
@@ -113,7 +114,7 @@ pub(crate) async fn preview(
     let (side, upload) = spawn_blocking(open).await??;
 
     let mut fleet = None;
-    if let Some(Predictor(predict)) = predictor {
+    if let Some(Predictor { predict, .. }) = predictor {
         let applied = open_applied(state, latest.as_ref(), &followers).await?;
         let proposal = Proposal { name: name.clone(), upload, followers, applied, audience };
         fleet = Some(spawn_blocking(move || predict(proposal)).await??);
@@ -121,6 +122,30 @@ pub(crate) async fn preview(
 
     let diff = DiffOut { fleet, ..against(state, latest.as_ref(), side, name.name.as_str()).await? };
     memory.into_json(&if readers.is_some() { without_lines(diff) } else { diff })
+}
+
+/// Refuses a fleet configuration with deployments that would not apply. Machines cannot do so, because they must accept
+/// what an earlier Grapevine has published.
+pub(crate) async fn refuse_misplaced(
+    state: &AppState,
+    name: &QualifiedName,
+    upload: StagedBlob,
+    predictor: Option<Predictor>,
+) -> Result<StagedBlob, ApiError> {
+    let Some(Predictor { find_misplaced, .. }) = predictor else { return Ok(upload) };
+    if state.swarm.fleet().followers(name, |_| false).is_empty() {
+        return Ok(upload);
+    }
+
+    let _memory = memory::reserve(DIFF_BYTES).await?;
+    let search = move || {
+        let side = Side::open(upload.open().map_err(DirectoryError::Io)?, None, "")?;
+        find_misplaced(Archive(side)).map(|problem| (upload, problem))
+    };
+    match spawn_blocking(search).await?? {
+        (upload, None) => Ok(upload),
+        (_, Some(problem)) => Err(ApiError::Invalid(printable(&problem))),
+    }
 }
 
 /// Opens the newest versions that `followers` run. They may have refused the latest one, or be trying a candidate.

@@ -98,7 +98,9 @@ pub(crate) async fn download_file(
     } else {
         None
     };
-    if !preconditions::is_cached(&request.headers, &file, previous_ms)? && wants_digest(&request.headers) {
+    if !preconditions::is_cached(&request.headers, &file, previous_ms)?
+        && wants_digest(&request.headers, requested_part(request, &file)?.is_some())
+    {
         file.sha256 = timeout(MAX_DIGEST_WAIT, state.store.sha256(&file)).await.ok().flatten();
     }
     let store = state.store.clone();
@@ -107,10 +109,19 @@ pub(crate) async fn download_file(
     respond(request, &file, previous_ms, open, move |error| store.report_content(&requested, error)).await
 }
 
-/// Returns `false` if the client has declined a SHA-256 (RFC 9530, section 4).
-fn wants_digest(headers: &HeaderMap) -> bool {
+/// Returns whether to compute a missing SHA-256. That reads the whole file, so a request for a part has to ask for it
+/// (RFC 9530, section 4).
+fn wants_digest(headers: &HeaderMap, is_partial: bool) -> bool {
     let values = headers.get_all("want-repr-digest").into_iter().filter_map(|value| value.to_str().ok());
-    !values.flat_map(|value| value.split(',')).any(|preference| preference.trim().eq_ignore_ascii_case("sha-256=0"))
+    let mut preferences = values.flat_map(|value| value.split(',')).filter_map(|it| it.trim().split_once('='));
+    let preference = preferences.find(|(algorithm, _)| algorithm.eq_ignore_ascii_case("sha-256"));
+    preference.map_or(!is_partial, |(_, weight)| weight != "0")
+}
+
+fn requested_part(request: &Parts, file: &FileRecord) -> Result<Option<Range<u64>>, ApiError> {
+    let headers = &request.headers;
+    let may_have_range = request.method == Method::GET && preconditions::if_range_matches(headers, file.version);
+    if may_have_range { range::requested(headers, file.size_bytes) } else { Ok(None) }
 }
 
 /// Builds a download response. `open` opens the requested byte range, and `report` receives streaming errors. For
@@ -128,8 +139,7 @@ pub(crate) async fn respond(
         let policy = [(header::CONTENT_SECURITY_POLICY, csp::DOWNLOAD)];
         return Ok((StatusCode::NOT_MODIFIED, policy, [(header::ETAG, etag::of(file.version))]).into_response());
     }
-    let may_have_range = request.method == Method::GET && preconditions::if_range_matches(headers, file.version);
-    let part = if may_have_range { range::requested(headers, file.size_bytes)? } else { None };
+    let part = requested_part(request, file)?;
     let bytes = part.clone().unwrap_or(0..file.size_bytes);
     let memory = memory::reserve_download(if request.method == Method::HEAD { 0 } else { file.size_bytes }).await?;
     let blocks = memory.attach(open(bytes.clone()).await?.into_blocks(report));

@@ -1,5 +1,7 @@
 //! The route that tests the receivers of `serve --notify`.
 
+use std::sync::Arc;
+
 use axum::Extension;
 use axum::http::StatusCode;
 
@@ -13,7 +15,7 @@ use crate::notify::Announcer;
         (status = 409, description = "This server has no receiver"),
         (status = 502, description = "A receiver has not accepted the message"),
     ))]
-pub(crate) async fn test(announcer: Option<Extension<Announcer>>) -> Result<StatusCode, ApiError> {
+pub(crate) async fn test(announcer: Option<Extension<Arc<Announcer>>>) -> Result<StatusCode, ApiError> {
     let failures = match announcer {
         Some(announcer) => announcer.test().await,
         None => None,

@@ -36,6 +36,7 @@ pub fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
     for (path, item) in &mut api.paths.paths {
         for (is_write, operation) in operations(item) {
             add_common_responses(path, is_write, operation);
+            add_octet_streams(operation);
             let area = operation.tags.iter().flatten().next().cloned().unwrap_or_default();
             operation.operation_id = operation.operation_id.take().map(|name| format!("{area}_{name}"));
             for (status, response) in &mut operation.responses.responses {
@@ -79,6 +80,25 @@ fn add_common_responses(path: &str, is_write: bool, operation: &mut Operation) {
     ];
     for (_, status, description) in responses.into_iter().filter(|(applies, ..)| *applies) {
         operation.responses.responses.entry(status.to_owned()).or_insert_with(|| Response::new(description).into());
+    }
+}
+
+/// Repeats each body of any media type as `application/octet-stream`, because client generators skip wildcards.
+fn add_octet_streams(operation: &mut Operation) {
+    const ANY: &str = "*/*";
+    const BYTES: &str = "application/octet-stream";
+
+    if let Some(RefOr::T(body)) = &mut operation.request_body
+        && let Some(content) = body.content.get(ANY).cloned()
+    {
+        body.content.insert(BYTES.to_owned(), content);
+    }
+    for response in operation.responses.responses.values_mut() {
+        if let RefOr::T(response) = response
+            && let Some(content) = response.content.get(ANY).cloned()
+        {
+            response.content.insert(BYTES.to_owned(), content);
+        }
     }
 }
 

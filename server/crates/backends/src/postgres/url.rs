@@ -8,17 +8,20 @@ use std::time::Duration;
 use grapevine_base::error_chain::root_cause;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{ChannelBinding, Host, SslMode, TargetSessionAttrs};
+
+use crate::postgres::passfile;
 
 const FORM: &str = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE, with special characters percent-encoded";
-/// The parameters that select a database or its schema, each with its variable.
-const VARIABLES: [(&str, &str); 6] = [
+/// The parameters that `tokio-postgres` interprets and libpq would take from the environment, each with its variable.
+const VARIABLES: [(&str, &str); 7] = [
     ("host", "PGHOST"),
     ("hostaddr", "PGHOSTADDR"),
     ("port", "PGPORT"),
     ("user", "PGUSER"),
     ("dbname", "PGDATABASE"),
     ("options", "PGOPTIONS"),
+    ("channel_binding", "PGCHANNELBINDING"),
 ];
 const DEFAULT_PORT: u16 = 5432;
 /// Default timeout for connecting to one of a host's addresses.
@@ -47,6 +50,7 @@ struct Parameters {
     sslrootcert: Option<String>,
     sslcert: Option<String>,
     sslkey: Option<String>,
+    passfile: Option<String>,
     addresses: Vec<String>,
     others: Vec<String>,
 }
@@ -71,12 +75,18 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
         ("dbname", database.len() > 1),
     ];
     let parameters = Parameters::parse(&with_defaults(query, &in_address, &variable)?)?;
+
     let authority = config(hosts, &[])?;
     let addresses = config("", &parameters.addresses)?;
     // As in libpq, a parameter replaces that part of the authority.
     let hosts = if addresses.get_hosts().is_empty() { authority.get_hosts() } else { addresses.get_hosts() };
     let ports = if addresses.get_ports().is_empty() { authority.get_ports() } else { addresses.get_ports() };
     let ips = addresses.get_hostaddrs();
+    // Without a name, the certificate and the password file have to match the address.
+    let numeric: Vec<_> = ips.iter().map(|ip| Host::Tcp(ip.to_string())).collect();
+    let is_unnamed = hosts.iter().all(|host| matches!(host, Host::Tcp(name) if name.is_empty()));
+    let hosts = if is_unnamed { numeric.as_slice() } else { hosts };
+
     let mut common = config(&format!("{user}{database}"), &parameters.others)?;
     if let Some(password) = variable("PGPASSWORD").filter(|_| common.get_password().is_none()) {
         common.password(password);
@@ -87,13 +97,25 @@ pub(super) fn parse(url: &str, variable: impl Fn(&str) -> Option<String>) -> Res
     if common.get_application_name().is_none() {
         common.application_name("grapevine");
     }
+    let password_file = parameters.passfile.clone().or_else(|| variable("PGPASSFILE"));
+
     let is_local = hosts.iter().all(is_local) && ips.iter().all(IpAddr::is_loopback);
     // PostgreSQL has no TLS on Unix sockets, and libpq ignores the mode there.
     let uses_tcp = !ips.is_empty() || hosts.iter().any(|host| matches!(host, Host::Tcp(_)));
-    let tls = if uses_tcp { parameters.tls(is_local, variable)? } else { None };
+    let tls = if uses_tcp { parameters.tls(is_local, &variable)? } else { None };
+    if tls.is_none() && common.get_channel_binding() == ChannelBinding::Require {
+        return Err("channel_binding or PGCHANNELBINDING requires TLS; set sslmode=verify-full".to_owned());
+    }
     common.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
     common.target_session_attrs(TargetSessionAttrs::ReadWrite);
-    Ok(Settings { servers: servers(&common, hosts, ips, ports)?, tls })
+
+    let mut servers = servers(&common, hosts, ips, ports)?;
+    if let Some(path) = password_file
+        && common.get_password().is_none()
+    {
+        passfile::apply(&path, variable("USER").as_deref(), &mut servers);
+    }
+    Ok(Settings { servers, tls })
 }
 
 /// Adds the parameters to `query` that libpq would take from the environment. `in_address` says which the rest of the URL
@@ -126,6 +148,7 @@ impl Parameters {
                 Some(("sslrootcert", path)) => parsed.sslrootcert = decode(path),
                 Some(("sslcert", path)) => parsed.sslcert = decode(path),
                 Some(("sslkey", path)) => parsed.sslkey = decode(path),
+                Some(("passfile", path)) => parsed.passfile = decode(path),
                 Some(("target_session_attrs", "any" | "primary" | "read-write")) => {}
                 Some(("target_session_attrs", _)) => {
                     return Err("target_session_attrs must select the primary".to_owned());
@@ -213,6 +236,9 @@ fn is_local(host: &Host) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
 
     fn parse(url: &str) -> Result<Settings, String> {
@@ -309,6 +335,70 @@ mod tests {
             let settings = super::parse(url, |name| (name == "PGSSLMODE").then(|| mode.to_owned()));
             assert_eq!(settings.ok().map(|settings| settings.tls.is_some()), uses_tls, "{url} with {mode}");
         }
+    }
+
+    fn parse_with(url: &str, variable: &str, value: &str) -> Result<Settings, String> {
+        super::parse(url, |name| (name == variable).then(|| value.to_owned()))
+    }
+
+    #[test]
+    fn host_address_needs_no_host() {
+        for (url, ip, expected, uses_tls) in [
+            ("postgres:///g", "127.0.0.1", "127.0.0.1:5432", false),
+            ("postgres://me@:1/g", "192.0.2.1", "192.0.2.1:1", true),
+            ("postgres:///g?hostaddr=::1,192.0.2.1", "127.0.0.1", "::1:5432", true),
+            ("postgres://db/g", "192.0.2.1", "db:5432", true),
+        ] {
+            let settings = parse_with(url, "PGHOSTADDR", ip).unwrap();
+            assert_eq!(address(&settings.servers[0]), expected);
+            assert_eq!(settings.tls.is_some(), uses_tls, "{url}");
+        }
+    }
+
+    #[test]
+    fn channel_binding_is_honoured_or_refused() {
+        for (url, value, expected) in [
+            ("postgres://db/g", "require", Some(ChannelBinding::Require)),
+            ("postgres://db/g?channel_binding=disable", "require", Some(ChannelBinding::Disable)),
+            ("postgres://db/g", "required", None),
+            ("postgres://localhost/g", "require", None),
+        ] {
+            let settings = parse_with(url, "PGCHANNELBINDING", value).ok();
+            assert_eq!(settings.map(|it| it.servers[0].get_channel_binding()), expected, "{url} with {value}");
+        }
+    }
+
+    #[test]
+    fn private_password_file_supplies_the_password_of_each_host() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let lines = [
+            "#a:*:*:*:comment",
+            "a:*:*:*",
+            r"\*:*:*:*:star",
+            r"a:5432:g:me:x\:y\\",
+            r"\:\:1:*:me:*:six",
+            "localhost:*:*:*:local",
+            "*:*:*:me:any",
+        ];
+        fs::write(&file, lines.join("\r\n")).unwrap();
+        let passwords = |url: &str| {
+            let servers = parse_with(url, "PGPASSFILE", file.path().to_str().unwrap()).unwrap().servers;
+            let found: Vec<_> = servers.iter().map(|it| it.get_password().unwrap_or_default()).collect();
+            String::from_utf8(found.join(&b' ')).unwrap()
+        };
+
+        for (url, expected) in [
+            ("postgres://me@a,a:1,b/g", r"x:y\ any any"),
+            ("postgres://me@[::1]", "six"),
+            ("postgres:///g?host=/run/postgresql", "local"),
+            ("postgres://me:own@a/g", "own"),
+            ("postgres://you@a/g", ""),
+            ("postgres://me@a/g?passfile=absent", ""),
+        ] {
+            assert_eq!(passwords(url), expected, "{url}");
+        }
+        fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
+        assert_eq!(passwords("postgres://me@a/g"), "");
     }
 
     #[test]

@@ -18,6 +18,8 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use tracing::{info, warn};
+use x509_cert::Certificate;
+use x509_cert::der::Decode as _;
 
 use crate::tls::validity::Validity;
 use crate::tls::{TrustError, load};
@@ -41,7 +43,7 @@ const MAX_AGE: Duration = Duration::from_hours(400 * 24);
 /// A new certificate covers `host`, `names` and the machine's IP addresses. An existing one is replaced only
 /// if it is unusable, old, or does not cover `host` and `names`.
 ///
-/// It also covers `host_names`. Like addresses, these can change without an operator, so they replace only a
+/// It also covers `host_names`. As with addresses, no operator has asked for these to be covered, so they replace only a
 /// certificate from the CA. Clients trust any other one directly.
 ///
 /// # Errors
@@ -59,7 +61,7 @@ pub fn files_with_host_names(
     let served = addresses.iter().filter(|ip| host.is_unspecified() && (host.is_ipv6() || ip.is_ipv4()));
     let wanted = valid_names(served.map(IpAddr::to_string).chain(host_names.clone()));
     let has_ca = is_from_ca(dir);
-    let reason = match reusable(&path, &key, &required).map(|certificate| uncovered(&certificate, &wanted)) {
+    let reason = match reusable(&path, &key, &required, has_ca).map(|certificate| uncovered(&certificate, &wanted)) {
         Ok(None) => return Ok((path, key)),
         Ok(Some(missing)) if has_ca => format!("it did not cover {missing}"),
         Ok(Some(missing)) => {
@@ -103,14 +105,30 @@ pub fn is_from_ca(dir: &Path) -> bool {
 }
 
 /// Returns the existing certificate, or the reason to replace it.
-fn reusable(path: &Path, key: &Path, required: &[String]) -> Result<CertificateDer<'static>, String> {
+fn reusable(path: &Path, key: &Path, required: &[String], has_ca: bool) -> Result<CertificateDer<'static>, String> {
     let certificate = load(path, pem::certificate).map_err(|error| explain(&error))?;
     if !key.exists() {
         return Err(format!("{KEY} was missing"));
     }
-    if Validity::of(&certificate).is_some_and(|validity| validity.age() > MAX_AGE + CLOCK_SKEW) {
+
+    let validity = Validity::of(&certificate);
+    if validity.is_some_and(|validity| validity.age() > MAX_AGE + CLOCK_SKEW) {
         return Err("it was due for renewal".to_owned());
     }
+    // The clock may be wrong now instead, which must not cost clients a certificate that they trust directly.
+    // A period that begins before 1970 is unreadable.
+    if has_ca && validity.is_none_or(|validity| validity.problem().is_some()) {
+        return Err("its dates did not match this machine's clock".to_owned());
+    }
+
+    // After a downgrade, Grapevine 0.5.0 issues under one fixed name, whatever the CA's.
+    let issuer = Certificate::from_der(&certificate).ok().map(|it| it.tbs_certificate.issuer.to_string());
+    if has_ca
+        && common_name(&path.with_file_name(CA_CERTIFICATE)).is_some_and(|name| issuer != Some(format!("CN={name}")))
+    {
+        return Err("it did not name the CA as its issuer".to_owned());
+    }
+
     match uncovered(&certificate, required) {
         Some(missing) => Err(format!("it did not cover {missing}")),
         None => Ok(certificate),
@@ -151,14 +169,24 @@ fn authority(dir: &Path) -> Result<(Issuer<'static, KeyPair>, String), TrustErro
         private_file::write(&key, KeyPair::generate()?.serialize_pem().as_bytes()).map_err(failed)?;
     }
     let pair = KeyPair::try_from(&load(&key, pem::private_key)?)?;
+    // Clients find an issuer by its name, so two CAs need different names, and a stored CA must keep its own.
+    let name = common_name(&certificate)
+        .unwrap_or_else(|| format!("Grapevine HTTPS CA {:.16}", blake3::hash(pair.public_key_raw()).to_hex().as_str()));
+
     let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::CommonName, "Grapevine HTTPS CA");
+    params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     if !certificate.exists() {
         private_file::write(&certificate, params.self_signed(&pair)?.pem().as_bytes()).map_err(failed)?;
     }
     Ok((Issuer::new(params, pair), fs::read_to_string(certificate).map_err(failed)?))
+}
+
+fn common_name(path: &Path) -> Option<String> {
+    let certificate = load(path, pem::certificate).ok()?;
+    let subject = Certificate::from_der(&certificate).ok()?.tbs_certificate.subject.to_string();
+    subject.strip_prefix("CN=").map(str::to_owned)
 }
 
 fn interface_addresses() -> Vec<IpAddr> {
@@ -183,3 +211,63 @@ fn uncovered(certificate: &CertificateDer<'_>, names: &[String]) -> Option<Strin
 
 #[doc(hidden)]
 pub use crate::released::self_signed::*;
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+    use std::net::Ipv4Addr;
+
+    use rcgen::date_time_ymd;
+
+    use super::*;
+
+    fn issue(dir: &Path) -> String {
+        let (path, _) = files_with_host_names(dir, Ipv4Addr::LOCALHOST.into(), iter::empty(), Vec::new()).unwrap();
+        fs::read_to_string(path).unwrap()
+    }
+
+    #[test]
+    fn each_ca_has_its_own_name() {
+        let new_name = || {
+            let dir = tempfile::tempdir().unwrap();
+            issue(dir.path());
+            common_name(&dir.path().join(CA_CERTIFICATE)).unwrap()
+        };
+        let first = new_name();
+        assert_ne!(first, new_name());
+    }
+
+    #[test]
+    fn certificate_under_another_issuer_name_is_replaced() {
+        let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let ca = |dir: &Path| fs::read_to_string(dir.join(CA_CERTIFICATE)).unwrap();
+        issue(dir.path());
+        let misnamed = issue(other.path()).replace(&ca(other.path()), &ca(dir.path()));
+        fs::write(dir.path().join(CERTIFICATE), &misnamed).unwrap();
+        assert_ne!(issue(dir.path()), misnamed);
+    }
+
+    #[test]
+    fn certificate_from_a_wrong_clock_is_replaced_unless_clients_trust_it_directly() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(CERTIFICATE);
+        issue(dir.path());
+        let ca = fs::read_to_string(dir.path().join(CA_CERTIFICATE)).unwrap();
+
+        for year in [1969, 3000] {
+            let mut params = CertificateParams::new(["localhost", "127.0.0.1", "::1"].map(str::to_owned)).unwrap();
+            params.not_before = date_time_ymd(year, 1, 1);
+            let (issuer, _) = authority(dir.path()).unwrap();
+            let misdated = params.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap().pem();
+            fs::write(&path, &misdated).unwrap();
+            assert_eq!(issue(dir.path()), misdated);
+
+            fs::write(&path, format!("{misdated}{ca}")).unwrap();
+            let renewed = issue(dir.path());
+            let validity = Validity::of(&pem::certificate(renewed.as_bytes()).unwrap()).unwrap();
+            assert_eq!(validity.problem(), None);
+            assert!(renewed.ends_with(&ca));
+            assert_eq!(issue(dir.path()), renewed);
+        }
+    }
+}

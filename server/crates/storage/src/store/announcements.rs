@@ -62,7 +62,7 @@ pub(super) fn remove(sql: &dyn Sql, file: &FileId) -> Result<(), DbError> {
     sql.submit("DELETE FROM meta WHERE key = ?1", params![key(file)])
 }
 
-fn change_backlogs<T>(sql: &dyn Sql, change: impl FnOnce(&mut Backlogs, u64) -> T) -> Result<T, DbError> {
+pub(super) fn change_backlogs<T>(sql: &dyn Sql, change: impl FnOnce(&mut Backlogs, u64) -> T) -> Result<T, DbError> {
     sql.lock(format_args!("{BACKLOGS}"))?;
     let before: Backlogs = load(sql, BACKLOGS)?;
     let mut after = before.clone();

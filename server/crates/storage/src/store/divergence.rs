@@ -28,6 +28,8 @@ pub(super) struct Divergence {
     files: BTreeMap<FileId, VersionGap>,
     /// The entries behind `files`, and those of other servers' files.
     entries: BTreeMap<FileId, Arc<FileUpdate>>,
+    /// Whether signatures prove that the other servers belong to this fleet.
+    pub(super) are_signed: bool,
 }
 
 /// An update from peers, and how it relates to the catalogue.
@@ -156,7 +158,14 @@ impl Store {
 
     /// Discards the versions received from peers so far. The next [`Store::compare`] updates the condition.
     pub fn reset_divergence(&self) {
-        *self.inner.divergence.lock() = Divergence::default();
+        let mut divergence = self.inner.divergence.lock();
+        *divergence = Divergence { are_signed: divergence.are_signed, ..Divergence::default() };
+    }
+
+    /// Records that the origin peer accepts only updates that a server of its cluster has signed.
+    #[doc(hidden)] // internal
+    pub fn note_signatures_required(&self) {
+        self.inner.divergence.lock().are_signed = true;
     }
 
     /// Returns the latest version of each of `files` that is in the catalogue, including deleted ones.

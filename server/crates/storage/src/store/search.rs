@@ -3,6 +3,7 @@
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::{fold, nfc};
 use rusqlite::params;
+use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::rest::FileOrder;
 
@@ -59,6 +60,15 @@ pub(super) fn last_version_named(sql: &dyn Sql, name: &QualifiedName) -> Result<
     let last: Option<i64> =
         sql.scalar(select, params![name.name.as_str(), name.name.decomposed(), name.owner.as_str()])?;
     Ok(last.map(|last| Version(last.cast_unsigned())))
+}
+
+/// Returns the stamp of the last version, or deletion, that has had `name`.
+pub(super) fn last_stamp_named(sql: &dyn Sql, name: &QualifiedName) -> Result<Option<Stamp>, DbError> {
+    let select = "SELECT max(v.stamp) FROM versions v CROSS JOIN files f
+                  WHERE f.id = v.file AND v.name IN (?1, ?2) AND f.owner = ?3";
+    let last: Option<i64> =
+        sql.scalar(select, params![name.name.as_str(), name.name.decomposed(), name.owner.as_str()])?;
+    Ok(last.map(|last| Stamp(last.cast_unsigned())))
 }
 
 /// Returns the oldest file of up to `limit` names that begin with `prefix` and sort after `after`, sorted by name.

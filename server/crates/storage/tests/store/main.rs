@@ -61,6 +61,7 @@ async fn check_contract<P: Backend>() {
     commits::retry_needs_its_candidate_and_a_policy(&P::new()).await;
     sets::set_is_published_whole_or_not_at_all(&P::new()).await;
     sets::members_share_one_rollout(&P::new()).await;
+    sets::change_of_state_is_stored_with_one_message(&P::new()).await;
     commits::name_with_a_policy_keeps_its_file(&P::new()).await;
     commits::key_replays_every_outcome(&P::new()).await;
     commits::check_agrees_with_the_commit(&P::new()).await;

@@ -1,10 +1,17 @@
 //! The part of the conformance suite that covers sets.
 
-use grapevine_control::wire::rollout::State;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use grapevine_control::notify::News;
+use grapevine_control::wire::notification::{Notification, NotifyEvent};
+use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging};
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::readers::Readers;
+use grapevine_storage::store::rollouts::RolloutAnnouncer;
 
 use crate::backend::Backend;
 use crate::commits::{by_name, keyed, set_policy, state, upload};
@@ -91,4 +98,50 @@ pub(crate) async fn members_share_one_rollout(backend: &impl Backend) {
     assert_eq!(ties.values().flatten().map(|tie| tie.version.0).collect::<Vec<_>>(), [2, 2]);
     let second = cert.version.next().unwrap();
     assert_eq!(store.notes(cert.id.clone(), second..=second).await.unwrap()[&2].note.subject(), "(with alice/key v2)");
+}
+
+/// Announces promotions to two receivers, and never writes to the store itself.
+#[derive(Default)]
+struct Promotions {
+    commits: AtomicUsize,
+}
+
+impl RolloutAnnouncer for Promotions {
+    fn message(&self, rollout: &Rollout, note: Note) -> Option<Notification> {
+        let State::Promoted(version) = rollout.state else { return None };
+        let news = News { event: NotifyEvent::Promoted, version, machines: Vec::new(), reason: None };
+        let names = vec![rollout.candidate.update.name.clone()];
+        Some(news.describe(names, Vec::new(), note.publisher, String::new(), String::new()))
+    }
+
+    fn receiver_count(&self) -> usize {
+        2
+    }
+
+    fn committed(&self) {
+        self.commits.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+pub(crate) async fn change_of_state_is_stored_with_one_message(backend: &impl Backend) {
+    let store = backend.open().await;
+    let announcer = Arc::new(Promotions::default());
+    store.announce_rollouts_with(&announcer);
+    let files = pair(&store).await;
+    park(&store, &files, "new").await;
+    commit(&store, "new", Staging::Obey).await.unwrap();
+
+    // The second step changes nothing.
+    for _ in 0..2 {
+        let passed = store.coordinate(files[0].id.clone(), |stored, _now_ms| {
+            stored.rollout.iter_mut().filter(|it| it.is_open()).for_each(|it| it.state = State::Passed);
+        });
+        passed.await.unwrap();
+
+        let backlogs = store.backlogs().await.unwrap().receivers;
+        let waiting: Vec<_> =
+            backlogs.iter().flat_map(|it| &it.messages).map(|it| (it.name.as_str(), it.version)).collect();
+        assert_eq!(waiting, [("cert", 2); 2]);
+        assert_eq!(announcer.commits.load(Ordering::Relaxed), 1);
+    }
 }
