@@ -11,6 +11,8 @@ import shutil
 import signal
 import sys
 import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 
 from driver import Driver, Setup
@@ -27,8 +29,8 @@ from grapevine_drivers import (
 )
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
-from other_drivers import CompressedRsync, Libtorrent, Rsync, SshRsync, Syncthing
-from payloads import PUBLISHED, TREE_FILES, Flat, Payload, Published, Release, Stamped, Tree, Weights, install
+from other_drivers import CompressedRsync, CompressedSshRsync, Libtorrent, Rsync, SshRsync, Syncthing
+from payloads import PUBLISHED, Bundles, Flat, Payload, Published, Release, Replaced, Stamped, Weights, install
 
 DRIVERS: dict[str, type[Driver]] = {
     "grapevine": Export,
@@ -42,6 +44,7 @@ DRIVERS: dict[str, type[Driver]] = {
     "rsync": Rsync,
     "rsync_z": CompressedRsync,
     "rsync_ssh": SshRsync,
+    "rsync_ssh_z": CompressedSshRsync,
     "libtorrent": Libtorrent,
     "syncthing": Syncthing,
 }
@@ -49,12 +52,32 @@ REPOSITORY = Path(__file__).resolve().parents[2]
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
 DEFAULT_BINARY = TARGET / "release/grapevine"
 PUBLISHED_CACHE = TARGET / "bench-releases"
-GENERATED = {"stamped": Stamped, "weights": Weights}
+GENERATED: dict[str, Callable[[Path, int], Payload]] = {
+    "bundles": Bundles,
+    "replaced": Replaced,
+    "stamped": Stamped,
+    "weights": Weights,
+}
 # /tmp is often a tmpfs, where fsync costs nothing.
 DEFAULT_SCRATCH = Path("/var/tmp")
-DEFAULT_KIB = 65_536
-# Leaves enough files that are large enough to shrink.
-MIN_TREE_FILES = 30
+BASELINE_SUFFIX = "@baseline"
+
+
+@dataclass(frozen=True)
+class Run:
+    label: str
+    driver: type[Driver]
+    binary: Path
+
+
+def plan(tools: list[str], binary: Path, baseline: Path | None) -> list[Run]:
+    """Follows each run of Grapevine with the same run of `baseline`."""
+    runs = []
+    for tool in tools:
+        runs.append(Run(tool, DRIVERS[tool], binary))
+        if baseline and issubclass(DRIVERS[tool], Cluster):
+            runs.append(Run(tool + BASELINE_SUFFIX, DRIVERS[tool], baseline))
+    return runs
 
 
 def positive(text: str) -> int:
@@ -75,11 +98,18 @@ def absolute(text: str) -> Path:
     return Path(text).resolve()
 
 
+def existing_file(text: str) -> Path:
+    if not Path(text).is_file():
+        raise argparse.ArgumentTypeError(f"{text} not found")
+    return absolute(text)
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
-    add("--tools", type=tool_names, default="push,rsync", help=f"from {','.join(DRIVERS)} (default: push,rsync)")
+    add("--tools", type=tool_names, default="push,rsync_ssh", help=f"from {','.join(DRIVERS)} (default: %(default)s)")
     add("--binary", type=absolute, default=DEFAULT_BINARY, help="Grapevine binary (default: the release build)")
+    add("--baseline", type=existing_file, metavar="BINARY", help="repeat each run of Grapevine with this binary")
     add("--local-peers", type=int, default=0, metavar="N", help="value of `serve --peers` (default: 0)")
     add("-n", type=positive, default=8, help="number of receivers (default: 8)")
     add("--others", type=int, default=0, metavar="N", help="further peers, which deploy another name (default: 0)")
@@ -90,9 +120,9 @@ def parse_arguments() -> argparse.Namespace:
     add("--zones", type=int, default=0, metavar="N", help="spread the peers over N zones apart from the server")
     add("--wan-mbit", type=float, default=40, metavar="MBIT", help="rate of each zone's link, or 0 (default: 40)")
     add("--rtt", type=float, default=0, metavar="MS", help="round-trip time to add between hosts")
-    add("--files", type=positive, help=f"number of files (default: 1, or {TREE_FILES} with --update)")
-    add("--kib", type=positive, help=f"size of each file (default: {DEFAULT_KIB})")
-    add("--update", action="store_true", help="deliver a tree, then measure a change to three files")
+    add("--files", type=positive, default=1, help="number of files (default: 1)")
+    add("--kib", type=positive, default=65_536, help="size of each file (default: %(default)s)")
+    add("--update", action="store_true", help="deliver the payload, then measure its next revision")
     add("--unchanged", action="store_true", help="with --update, deliver the same tree again instead of a change")
     add("--release", action="store_true", help="deliver a directory of equal-sized files from a separate build host")
     add("--payload", choices=[*GENERATED, *PUBLISHED], help="a kind of release, instead of --files and --kib")
@@ -105,24 +135,18 @@ def parse_arguments() -> argparse.Namespace:
     add("--logs", type=absolute, metavar="DIR", help="copy each run's logs to a new directory in DIR")
     args = parser.parse_args()
 
-    is_tree = args.update and not args.release
-    args.files = args.files or (TREE_FILES if is_tree else 1)
     if args.n + args.others >= MAX_HOSTS - args.release:
         parser.error(f"-n plus --others must be less than {MAX_HOSTS - args.release}")
     if min(args.local_peers, args.others, args.mbit, args.slow or 0, args.rtt, args.zones, args.wan_mbit) < 0:
         parser.error("numbers of peers and zones, rates and --rtt must not be negative")
     if args.unchanged and not args.update:
         parser.error("--unchanged requires --update")
-    if is_tree and args.kib:
-        parser.error("--update with --kib requires --release")
-    if is_tree and args.files < MIN_TREE_FILES:
-        parser.error(f"--update requires at least {MIN_TREE_FILES} files")
     if not args.scratch.is_dir():
         parser.error(f"--scratch: {args.scratch} is not a directory")
     for tool in args.tools:
         if (args.update or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
             parser.error(f"the {tool} driver does not support --update or --rounds")
-        if args.release and not (DRIVERS[tool].delivers_revisions or DRIVERS[tool] is Libtorrent):
+        if args.release and not (DRIVERS[tool].delivers_revisions or DRIVERS[tool] in (Libtorrent, Syncthing)):
             parser.error(f"the {tool} driver does not support --release")
         if DRIVERS[tool] is Newcomers and args.others <= Newcomers.HOLDERS:
             parser.error(f"the {tool} driver needs --others above {Newcomers.HOLDERS}")
@@ -136,18 +160,16 @@ def generate(directory: Path, args: argparse.Namespace) -> Payload:
         return GENERATED[args.payload](directory, args.seed)
     if args.payload:
         return Published(directory, PUBLISHED_CACHE, args.payload)
-    if args.update and not args.release:
-        return Tree(directory, args.seed, args.text, files=args.files)
     shape = Release if args.release else Flat
-    return shape(directory, args.seed, args.text, files=args.files, file_bytes=(args.kib or DEFAULT_KIB) * 1024)
+    return shape(directory, args.seed, args.text, files=args.files, file_bytes=args.kib * 1024)
 
 
-def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
+def run_tool(run: Run, hosts: Hosts, args: argparse.Namespace) -> Fields:
     with tempfile.TemporaryDirectory(prefix="fleet-", dir=args.scratch) as scratch:
         root = Path(scratch)
         try:
             payload = generate(root / "source", args)
-            driver = DRIVERS[tool](Setup(hosts, payload, root, args.binary, args.local_peers, args.fresh))
+            driver = run.driver(Setup(hosts, payload, root, run.binary, args.local_peers, args.fresh))
             return measure(
                 driver,
                 rounds=args.rounds,
@@ -159,7 +181,7 @@ def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
         finally:
             hosts.stop()
             if args.logs:
-                logs = args.logs / f"{tool}-{root.name}"
+                logs = args.logs / f"{run.label}-{root.name}"
                 logs.mkdir(parents=True)
                 for log in root.glob("*.log"):
                     shutil.copy(log, logs)
@@ -183,6 +205,7 @@ def main() -> int:
     rates = [source_mbit, first_mbit] + [args.mbit] * (args.n - 1 + args.others) + [source_mbit] * args.release
     if args.payload in PUBLISHED:
         install(PUBLISHED_CACHE, args.payload)
+    runs = plan(args.tools, args.binary, args.baseline)
     try:
         isolate()
         hosts = Hosts(
@@ -191,15 +214,15 @@ def main() -> int:
         if args.tcp_buffers:
             hosts.set_tcp_buffers(args.tcp_buffers)
     except BenchmarkError as error:
-        for tool in args.tools:
-            report(tool, error)
+        for run in runs:
+            report(run.label, error)
         return 1
     status = 0
-    for tool in args.tools:
+    for run in runs:
         try:
-            report(tool, run_tool(tool, hosts, args))
+            report(run.label, run_tool(run, hosts, args))
         except BenchmarkError as error:
-            report(tool, error)
+            report(run.label, error)
             status = 1
     return status
 

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from driver import Driver
+from grapevine_drivers import Cluster
 from hosts import BenchmarkError, run
 
 Fields = dict[str, float]
@@ -43,11 +44,15 @@ def measure(driver: Driver, *, rounds: int, update: bool, unchanged: bool, mbit:
         times = [result["wall_s"] for result in results]
         fields |= {"min_wall_s": min(times), "max_wall_s": max(times)}
     size_bytes = driver.setup.payload.size_bytes()
+    fields["payload_bytes"] = size_bytes
     if mbit and not update:
         fields["times_link_limit"] = fields["wall_s"] / (size_bytes * 8 / (mbit * 1e6))
     fields["disk_copies"] = disk_bytes(driver.home(1)) / size_bytes
-    if update and 0 in driver.daemons:
-        fields["server_growth_percent"] = 100 * (disk_bytes(driver.home(0)) - server_disk_before) / rounds / size_bytes
+    if isinstance(driver, Cluster):
+        server_disk = disk_bytes(driver.home(0))
+        fields["server_disk_copies"] = server_disk / size_bytes
+        if update:
+            fields["server_growth_percent"] = 100 * (server_disk - server_disk_before) / rounds / size_bytes
     for state, memory in (("idle", driver.idle_kib), ("peak", driver.peak_kib)):
         fields |= {f"{role}_{state}_mib": kib / 1024 for role, kib in memory.items()}
     return fields
@@ -83,6 +88,9 @@ def deliver(driver: Driver, timeout_s: int) -> Fields:
         "max_received_bytes": max(received),
         **io,
     }
+    if hosts.build_host:
+        fields["uploaded_bytes"] = traffic.sent[hosts.source]
+        fields["source_received_bytes"] = traffic.received[hosts.source]
     if traffic.entered:
         fields["zone_copies"] = max(traffic.entered) / size_bytes
     if finished:

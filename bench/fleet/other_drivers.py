@@ -53,6 +53,7 @@ class SshRsync(Driver):
     """The source sends a new release to all receivers at once over SSH. Each then swaps its symlink."""
 
     delivers_revisions = True
+    flags: ClassVar[tuple[str, ...]] = Rsync.flags
     PORT = 22
     # Runs in place of the remote rsync, so that the swap needs no second connection.
     SWAP = 'cd "$1" && release=$2 && shift 2 && rsync "$@" && ln -s "$release" next && mv -T next source && sync .\n'
@@ -105,13 +106,17 @@ class SshRsync(Driver):
         ]
         release = f"release-{self._releases}"
         remote = shlex.join(["sh", str(self._swap), str(self.out(host)), release])
-        flags = ["--archive", "--fsync", f"--rsh={shlex.join(ssh)}", f"--rsync-path={remote}"]
+        flags = [*self.flags, f"--rsh={shlex.join(ssh)}", f"--rsync-path={remote}"]
         if self.target(host).exists():
             flags.append(f"--link-dest={self.target(host).resolve()}")
         if self.setup.is_fresh:
             # Otherwise no file of a new checkout equals the previous release's.
             flags += ["--checksum", "--no-times"]
         return ["rsync", *flags, f"{self.source}/", f"root@{self.hosts.ip(host)}:{release}/"]
+
+
+class CompressedSshRsync(SshRsync):
+    flags = CompressedRsync.flags
 
 
 class Libtorrent(Driver):
@@ -176,21 +181,21 @@ class Syncthing(Driver):
     }
 
     def start(self) -> None:
-        ids = [self._generate_identity(host) for host in self.hosts.all]
-        for host in self.hosts.all:
+        ids = {host: self._generate_identity(host) for host in (self.hosts.source, *self.hosts.receivers)}
+        for host in ids:
             (self.out(host) / ".stfolder").mkdir()
             (self.data(host) / "config.xml").write_text(self._config(host, ids))
             # Without STMONITORED, the process would only supervise a child, and its memory would be reported instead.
             serve = ["env", "STMONITORED=yes", "syncthing", "serve", "--no-browser", "--no-restart"]
             self.start_daemon(host, *serve, "--home", self.data(host))
-        for host in self.hosts.all:
+        for host in ids:
             self.wait_for_port(host, self.API_PORT)
-        self.wait_until(lambda: all(map(self._is_connected, self.hosts.all)), interval_s=1)
+        self.wait_until(lambda: all(map(self._is_connected, ids)), interval_s=1)
         time.sleep(SETTLE_S)
 
     def deliver(self) -> list[float]:
-        run("cp", "--archive", "--link", self.source, self.out(0))
-        self._request(0, "POST", "db/scan?folder=f")
+        run("cp", "--archive", "--link", self.source, self.out(self.hosts.source))
+        self._request(self.hosts.source, "POST", "db/scan?folder=f")
         return self.wait_for_files()
 
     def _generate_identity(self, host: int) -> str:
@@ -199,11 +204,11 @@ class Syncthing(Driver):
             return match[1]
         raise BenchmarkError(f"`syncthing generate` printed no device ID: {output}")
 
-    def _config(self, host: int, ids: list[str]) -> str:
-        members = "".join(f'<device id="{device}"/>' for device in ids)
+    def _config(self, host: int, ids: dict[int, str]) -> str:
+        members = "".join(f'<device id="{device}"/>' for device in ids.values())
         devices = "".join(
             f'<device id="{device}"><address>tcp://{self.hosts.ip(other)}:22000</address></device>'
-            for other, device in enumerate(ids)
+            for other, device in ids.items()
         )
         options = "".join(f"<{name}>{value}</{name}>" for name, value in self.OPTIONS.items())
         return (

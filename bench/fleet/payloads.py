@@ -1,5 +1,6 @@
 """Seeded payloads. Files are written block by block, so their size is not limited by memory."""
 
+import hashlib
 import os
 import random
 import shutil
@@ -13,17 +14,12 @@ from pathlib import Path
 BLOCK_BYTES = 1 << 20
 FIRST_MTIME_S = 1_700_000_000
 
-TREE_FILES = 7_912
-TREE_BYTES = 121_000_000
-# Log-normal file sizes with this shape have a median of about 4 kB, and the largest files have a few MB.
-TREE_SIZE_SIGMA = 1.65
-TREE_FILES_PER_DIRECTORY = 10
-TREE_MAX_DEPTH = 6
-# Larger than a tar block, so that growing or shrinking a file shifts the rest of an archive.
+# Larger than a tar block, so that growing a file shifts the rest of an archive.
 RESIZE_BYTES = 1_000
-EDIT_BYTES = 100
 RELEASE_FILES_PER_DIRECTORY = 20
 STAMPED_FILES = 600
+BUNDLES = 200
+REPLACED_BYTES = 16 << 20
 WEIGHTS = 16 << 20
 LIBRARIES = ("asgiref==3.8.1", "numpy==2.1.3", "pillow==11.0.0", "sqlalchemy==2.0.36", "sqlparse==0.5.2")
 # The PyPI packages of two consecutive releases, and the part of their installation that is delivered.
@@ -107,35 +103,11 @@ class Release(Payload):
             self._stamp(file)
 
 
-class Tree(Payload):
-    """Nested files of varied sizes. In a revision, one file grows, one is edited in place and one shrinks."""
+class Replaced(Flat):
+    """One incompressible file whose revisions have nothing in common, as an encrypted image's do."""
 
-    def __init__(self, directory: Path, seed: int, text: bool, *, files: int) -> None:
-        super().__init__(directory, seed, text)
-        directories = [directory]
-        for number in range(files // TREE_FILES_PER_DIRECTORY):
-            parents = [path for path in directories if len(path.parts) - len(directory.parts) < TREE_MAX_DEPTH]
-            directories.append(self._random.choice(parents) / f"d{number}")
-            directories[-1].mkdir()
-        self.files = sorted(self._random.choice(directories) / f"f{number}" for number in range(files))
-        weights = [self._random.lognormvariate(0, TREE_SIZE_SIGMA) for _ in self.files]
-        scale = TREE_BYTES * files / TREE_FILES / sum(weights)
-        for file, weight in zip(self.files, weights, strict=True):
-            self._write(file, round(weight * scale))
-
-    def _change(self) -> None:
-        candidates = [file for file in self.files if file.stat().st_size > 2 * RESIZE_BYTES]
-        # One file from each third of the tree, so that the changes are unlikely to share a chunk.
-        third = len(candidates) // 3
-        grown, edited, shrunk = (candidates[part * third + self._random.randrange(third)] for part in range(3))
-        with grown.open("ab") as output:
-            output.write(self._block(RESIZE_BYTES))
-        with edited.open("r+b") as output:
-            output.seek(edited.stat().st_size // 2)
-            output.write(self._block(EDIT_BYTES))
-        os.truncate(shrunk, shrunk.stat().st_size - RESIZE_BYTES)
-        for file in (grown, edited, shrunk):
-            self._stamp(file)
+    def __init__(self, directory: Path, seed: int) -> None:
+        super().__init__(directory, seed, text=False, files=1, file_bytes=REPLACED_BYTES)
 
 
 class Stamped(Payload):
@@ -152,6 +124,27 @@ class Stamped(Payload):
             with file.open("r+b") as output:
                 output.write(self._block(4))
             self._stamp(file)
+
+
+class Bundles(Payload):
+    """Scripts that are named after their hashes. A revision changes the hash that each imports, and so every name."""
+
+    def __init__(self, directory: Path, seed: int) -> None:
+        super().__init__(directory, seed, text=False)
+        self._bodies = [self._block(self._random.randrange(3_000, 30_000)).hex() for _ in range(BUNDLES)]
+        self._change()
+
+    def _change(self) -> None:
+        while self.files:
+            self.files.pop().unlink()
+
+        imported = self._block(4).hex()
+        for body in self._bodies:
+            script = f'import"./chunk-{imported}.js";{body}'.encode()
+            file = self.directory / f"chunk-{hashlib.sha256(script).hexdigest()[:8]}.js"
+            file.write_bytes(script)
+            self._stamp(file)
+            self.files.append(file)
 
 
 class Weights(Payload):

@@ -17,7 +17,7 @@ from itertools import accumulate
 from pathlib import Path
 
 from driver import SETTLE_S, Setup
-from fleet import DEFAULT_BINARY, DEFAULT_SCRATCH, absolute, positive
+from fleet import BASELINE_SUFFIX, DEFAULT_BINARY, DEFAULT_SCRATCH, absolute, existing_file, positive
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate, run
 from measure import Fields, time_limit
 from rollout_drivers import (
@@ -34,6 +34,7 @@ from rows import describe_commit, describe_hardware
 from service import CRASHING_RELEASE, INSTANCES, LATE_RELEASE
 
 DRIVERS: dict[str, type[Deployer]] = {"grapevine": StagedPush, "nomad": Nomad, "nomad_unchecked": UncheckedNomad}
+BASELINE = "grapevine" + BASELINE_SUFFIX
 TIMEOUT_S = 240
 SOAKS_S = INSTANCES / MAX_PARALLEL * SOAK_S
 # The label and number format of each field.
@@ -54,6 +55,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("--tools", nargs="+", choices=DRIVERS, default=list(DRIVERS), help="tools to measure (default: all)")
     add("--binary", type=absolute, default=DEFAULT_BINARY, help="Grapevine binary (default: the release build)")
+    add("--baseline", type=existing_file, metavar="BINARY", help="repeat each run of Grapevine with this binary")
     add("--nomad", type=absolute, metavar="BINARY", help="Nomad binary")
     add("--repeat", type=positive, default=3, metavar="N", help="runs per tool (default: 3)")
     add("--scratch", type=absolute, default=DEFAULT_SCRATCH, metavar="DIR", help="work in DIR (default: %(default)s)")
@@ -127,11 +129,12 @@ def measure_late_abort(driver: Deployer) -> Fields:
 
 
 def run_tool(tool: str, hosts: Hosts, args: argparse.Namespace) -> Fields:
-    binary = args.binary if tool == "grapevine" else args.nomad
+    binary = {"grapevine": args.binary, BASELINE: args.baseline}.get(tool, args.nomad)
+    deployer = DRIVERS[tool.removesuffix(BASELINE_SUFFIX)]
     with tempfile.TemporaryDirectory(prefix="rollouts-", dir=args.scratch) as scratch:
         root = Path(scratch)
         try:
-            driver = DRIVERS[tool](Setup(hosts, Releases(root / "source"), root, binary, local_peers=0))
+            driver = deployer(Setup(hosts, Releases(root / "source"), root, binary, local_peers=0))
             with time_limit(f"a run of {tool}", TIMEOUT_S):
                 driver.start()
                 driver.deliver()
@@ -161,6 +164,8 @@ def main() -> None:
     # Lets this process reach the services and Nomad's API.
     run("ip", "address", "add", f"{hosts.ip(MAX_HOSTS - 1)}/24", "dev", "br0")
     results: dict[str, list[Fields]] = {tool: [] for tool in args.tools}
+    if args.baseline and "grapevine" in results:
+        results[BASELINE] = []
     # Alternates between the tools, so that a drift in the machine's speed affects them equally.
     for _ in range(args.repeat):
         for tool in results:

@@ -15,7 +15,17 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from fleet import DEFAULT_BINARY, DEFAULT_SCRATCH, REPOSITORY, absolute, positive, tool_names
+from fleet import (
+    BASELINE_SUFFIX,
+    DEFAULT_BINARY,
+    DEFAULT_SCRATCH,
+    REPOSITORY,
+    absolute,
+    existing_file,
+    plan,
+    positive,
+    tool_names,
+)
 from hosts import BenchmarkError, run
 from measure import Fields, medians
 
@@ -27,65 +37,54 @@ class Row:
 
 
 RELEASE_UPDATE = "-n 3 --mbit 0 --release --update --rounds 3"
-REBUILD = "-n 3 --mbit 0 --release --update --payload"
-ROWS = {
-    "build-host": Row("-n 8 --release", "push,libtorrent"),
-    "few-alone": Row("-n 5 --release --kib 32768", "push"),
-    "few-of-many": Row("-n 5 --others 55 --release --kib 32768", "push"),
+LAPTOP = "-n 3 --mbit 20 --release --update --payload"
+# The published rows. Each shows something that no other does, with Grapevine's default settings.
+SERIES = {
+    "build-host": Row("-n 8 --release", "push,libtorrent,syncthing,rsync_ssh"),
     "zones": Row("-n 18 --zones 3 --mbit 1000 --wan-mbit 40 --release --kib 32768", "push,libtorrent"),
+    "fast-links": Row("-n 3 --mbit 0 --release --kib 524288", "push,libtorrent,rsync_ssh"),
+    "long-link": Row("-n 1 --mbit 1000 --rtt 80 --release --kib 262144", "push,rsync_ssh"),
+    "directory": Row("-n 3 --mbit 0 --release --kib 4 --files 2000", "push,rsync_ssh"),
+    "small-files": Row("-n 3 --mbit 0 --kib 4 --files 2000", "grapevine,rsync_ssh"),
+    "release-8k": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15", "push,rsync_ssh"),
+    "release-large": Row(f"{RELEASE_UPDATE} --files 16 --kib 65536", "push,rsync_ssh"),
+    "stamped": Row(f"{LAPTOP} stamped", "push,rsync_ssh_z"),
+    "environment": Row(f"{LAPTOP} environment", "push,rsync_ssh_z"),
+    "bundles": Row(f"{LAPTOP} bundles", "push,rsync_ssh_z"),
+    "binary": Row(f"{LAPTOP} binary", "push,rsync_ssh_z"),
+}
+# The further rows check one feature for regressions, and run only when they are named.
+ROWS = SERIES | {
+    "replaced": Row(f"{LAPTOP} replaced", "push"),
+    "weights": Row(f"{LAPTOP} weights", "push"),
+    "fast-rebuild": Row("-n 3 --mbit 0 --release --update --payload binary", "push"),
+    "text": Row("-n 8 --release --text", "push"),
+    "tiny-file": Row("-n 8 --kib 4 --rounds 21", "push"),
+    "few-of-many": Row("-n 5 --others 55 --release --kib 32768", "push"),
     "newcomers": Row("-n 5 --others 80 --kib 1024", "newcomers"),
-    "baseline": Row("-n 8", "grapevine,push,libtorrent,syncthing,rsync"),
-    "local-peers": Row("-n 8 --local-peers 5", "grapevine,push"),
-    "many-machines": Row("-n 24 --mbit 50 --kib 32768", "grapevine,push,libtorrent"),
-    "medium-files": Row("-n 8 --kib 256 --files 256", "grapevine,push,libtorrent"),
-    "fast-links": Row(
-        "-n 3 --mbit 0 --kib 524288", "grapevine,grapevine_links,push,push_links,syncthing,libtorrent,rsync,rsync_ssh"
-    ),
-    "small-files": Row("-n 3 --mbit 0 --kib 4 --files 2000", "grapevine,syncthing,rsync"),
-    "text": Row("-n 8 --text", "grapevine,push,rsync_z"),
-    "slow-links": Row("-n 8 --mbit 5 --kib 8192", "grapevine,push,libtorrent"),
-    "long-rtt": Row("-n 8 --rtt 80", "grapevine,push,libtorrent"),
     "readers": Row("-n 8 --others 32 --mbit 50 --kib 32768", "push,push_readers"),
-    "directory": Row("-n 3 --mbit 0 --kib 4 --files 2000", "push,rsync"),
-    "update": Row("-n 3 --mbit 0 --update", "push,rsync"),
-    "release-8k": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15", "push,push_links,rsync,rsync_ssh"),
-    "release-80k": Row(f"{RELEASE_UPDATE} --files 80000 --kib 15", "push,rsync"),
-    "release-large": Row(f"{RELEASE_UPDATE} --files 16 --kib 65536", "push,push_links,rsync,rsync_ssh"),
-    "release-same": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15 --unchanged", "push,rsync"),
-    "release-text": Row("-n 8 --release --text", "push,rsync_z"),
-    "release-first": Row("-n 3 --mbit 0 --release --kib 524288", "push,push_links,rsync,rsync_ssh"),
-    "release-fresh": Row(f"{RELEASE_UPDATE} --files 8000 --kib 15 --fresh", "push,rsync_ssh"),
-    "stamped": Row(f"{REBUILD} stamped", "push,rsync_z"),
-    "binary": Row(f"{REBUILD} binary", "push,rsync_z"),
-    "environment": Row(f"{REBUILD} environment", "push,rsync_z"),
-    "weights": Row(f"{REBUILD} weights", "push,rsync_z"),
-    "slow-rebuild": Row("-n 8 --mbit 10 --source-mbit 1000 --release --update --payload environment", "push,rsync_z"),
-    "long-swarm": Row("-n 8 --mbit 25 --rtt 80 --kib 16384", "push"),
-    "long-fast": Row("-n 1 --mbit 1000 --rtt 80 --tcp-buffers 32 --kib 2097152", "push_links,rsync"),
-    "rollback": Row("-n 1 --mbit 0 --kib 1048576", "rollback,rollback_links"),
-    "tiny-file": Row("-n 8 --kib 4 --rounds 21", "push,rsync"),
-    "memory-entries": Row("-n 2 --mbit 0 --kib 1 --files 100000", "push"),
+    "rollback": Row("-n 1 --mbit 0 --kib 1048576", "rollback"),
+    "memory-entries": Row("-n 2 --mbit 0 --release --update --kib 1 --files 100000", "push"),
     "memory-bytes": Row("-n 2 --mbit 0 --kib 4194304", "push"),
 }
 # Each cell is a format string over the result fields. It is empty if its field is missing.
 COLUMNS = {
     "Time (s)": "{wall_s:.3f}",
     "Range (s)": "{min_wall_s:.3f} to {max_wall_s:.3f}",
+    "Time / baseline": "{times_baseline:.2f}",
     "Time / link limit": "{times_link_limit:.2f}",
     "CPU (s)": "{cpu_s:.2f}",
-    "Source copies": "{source_copies:.2f}",
+    "Payload (bytes)": "{payload_bytes:,.0f}",
+    "Build host sent / received (bytes)": "{uploaded_bytes:,.0f} / {source_received_bytes:,.0f}",
+    "Machine received (bytes)": "{max_received_bytes:,.0f}",
     "Server copies": "{server_copies:.2f}",
     "Copies into a zone": "{zone_copies:.2f}",
-    "Received (bytes)": "{max_received_bytes:,.0f}",
-    "Rewritten files": "{rewritten_files:,.0f}",
-    "Server growth (%)": "{server_growth_percent:.2f}",
-    "Client read / written (bytes)": "{client_read_bytes:,.0f} / {client_written_bytes:,.0f}",
-    "Server read / written (bytes)": "{server_read_bytes:,.0f} / {server_written_bytes:,.0f}",
-    "Peer read / written (bytes)": "{peer_read_bytes:,.0f} / {peer_written_bytes:,.0f}",
-    "Peer peak (MiB)": "{peer_peak_mib:.1f}",
-    "Peer idle (MiB)": "{peer_idle_mib:.1f}",
     "Client peak (MiB)": "{client_peak_mib:.1f}",
-    "Client idle (MiB)": "{client_idle_mib:.1f}",
+    "Server peak (MiB)": "{server_peak_mib:.1f}",
+    "Peer peak (MiB)": "{peer_peak_mib:.1f}",
+    "Server disk / payload": "{server_disk_copies:.2f}",
+    "Server growth (%)": "{server_growth_percent:.2f}",
+    "Machine disk / payload": "{disk_copies:.2f}",
 }
 
 
@@ -95,10 +94,11 @@ def parse_arguments() -> argparse.Namespace:
         description=__doc__, epilog=f"rows:\n{listing}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("rows", nargs="*", metavar="ROW", help="rows to run (default: all)")
+    add("rows", nargs="*", metavar="ROW", help=f"rows to run (default: {' '.join(SERIES)})")
     add("--repeat", type=positive, default=1, metavar="N", help="runs of each tool, with new daemons (default: 1)")
     add("--tools", type=tool_names, help="tools to run instead of each row's own")
     add("--binary", type=absolute, default=DEFAULT_BINARY, help="Grapevine binary (default: the release build)")
+    add("--baseline", type=existing_file, metavar="BINARY", help="repeat each run of Grapevine with this binary")
     add("--scratch", type=absolute, default=DEFAULT_SCRATCH, metavar="DIR", help="work in DIR (default: %(default)s)")
     add("--logs", type=absolute, metavar="DIR", help="copy each run's logs to DIR/ROW")
     args = parser.parse_args()
@@ -137,12 +137,14 @@ def run_row(name: str, tools: list[str], args: argparse.Namespace) -> Iterator[t
     runs = tools * args.repeat
     command = [sys.executable, str(Path(__file__).with_name("fleet.py")), *ROWS[name].arguments.split()]
     command += [f"--tools={','.join(runs)}", f"--binary={args.binary}", f"--scratch={args.scratch}"]
+    if args.baseline:
+        command.append(f"--baseline={args.baseline}")
     if args.logs:
         command.append(f"--logs={args.logs / name}")
     print(f"{name}: fleet.py {ROWS[name].arguments}", file=sys.stderr)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        for tool in runs:
+        for tool in (planned.label for planned in plan(runs, args.binary, args.baseline)):
             if line := process.stdout.readline():
                 print(f"{name}: {line}", end="", file=sys.stderr)
                 result = json.loads(line)
@@ -174,11 +176,14 @@ def cell(template: str, fields: Fields) -> str:
 def main() -> int:
     args = parse_arguments()
     heading = f"Commit: {describe_commit(args.binary)}. Hardware: {describe_hardware(args.scratch)}."
+    if args.baseline:
+        heading += f" Baseline: {run(args.baseline, '--version').strip()}."
     table = [["Row", "Tool", "Runs", *COLUMNS], ["---", "---", *["---:"] * (len(COLUMNS) + 1)]]
     failures: list[str] = []
-    for name in args.rows or ROWS:
-        results: dict[str, list[Fields]] = {tool: [] for tool in args.tools or ROWS[name].tools.split(",")}
-        for tool, result in run_row(name, list(results), args):
+    for name in args.rows or SERIES:
+        tools = list(dict.fromkeys(args.tools or ROWS[name].tools.split(",")))
+        results: dict[str, list[Fields]] = {planned.label: [] for planned in plan(tools, args.binary, args.baseline)}
+        for tool, result in run_row(name, tools, args):
             if isinstance(result, BenchmarkError):
                 failures.append(f"- {name}, {tool}: {' '.join(str(result).split())}")
             else:
@@ -186,6 +191,8 @@ def main() -> int:
         label = f"{name}: `{ROWS[name].arguments}`"
         for tool, runs in results.items():
             fields = summarise(runs) if runs else {}
+            if runs and (baseline := results.get(tool + BASELINE_SUFFIX)):
+                fields["times_baseline"] = fields["wall_s"] / medians(baseline)["wall_s"]
             count = str(len(runs)) if len(runs) == args.repeat else f"{len(runs)} of {args.repeat}"
             table.append([label, tool, count, *(cell(template, fields) for template in COLUMNS.values())])
             label = ""
