@@ -11,6 +11,7 @@ use std::path::Path;
 use grapevine_base::os;
 use grapevine_blob::{Blob, placed};
 use rustix::fs::{Stat, fstat};
+use shared::content::bitset::BitSet;
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::{Listed, Listing, Stamp, TreeIndex};
 use shared::wire::deployment::Attributes;
@@ -59,6 +60,15 @@ pub struct Plan<'a> {
     pub(crate) is_in_base: bool,
     cost: DiskCost,
     early_copies: Vec<EarlyCopy>,
+}
+
+/// A tree that has just been unpacked.
+#[doc(hidden)] // internal
+#[derive(Debug, Default)]
+pub struct NewTree {
+    pub listing: Listing,
+    /// The numbers of the entries, other than directories, that may differ from the earlier tree's.
+    pub differing: BitSet,
 }
 
 /// Fills a new tree.
@@ -172,13 +182,13 @@ impl<'a> Plan<'a> {
     }
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. `destination` may be a [`skeleton`] or a
-    /// [`spare`] of the earlier tree, whose other entries are deleted. Returns the new tree's listing. Internal.
+    /// [`spare`] of the earlier tree, whose other entries are deleted. Internal.
     #[doc(hidden)]
-    pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<Listing, TreeError> {
+    pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<NewTree, TreeError> {
         self.write(destination, reuse, true)
     }
 
-    fn write(&self, destination: &Path, reuse: Reuse, is_release: bool) -> Result<Listing, TreeError> {
+    fn write(&self, destination: &Path, reuse: Reuse, is_release: bool) -> Result<NewTree, TreeError> {
         let writer = Writer::open(destination, self.content.attributes, self.changed)?;
         let mut unpacking = Unpacking {
             writer: if is_release { writer.over_skeleton()? } else { writer },
@@ -189,33 +199,42 @@ impl<'a> Plan<'a> {
             may_clone: reuse == Reuse::Copy,
             early_copies: &self.early_copies,
         };
-        let mut listing = Listing::default();
-        for mut listed in self.listing.entries() {
+
+        let mut tree = NewTree::default();
+        for (mut listed, number) in self.listing.entries().zip(0..) {
             let masked = Listed { entry: self.content.masked(&listed.entry).into_owned(), ..listed };
-            listed.stamp = Some(unpacking.add(&masked, &self.content)?);
-            listing.push(&listed);
+            listed.stamp = unpacking.carry_over(&masked, &self.content)?;
+            if listed.stamp.is_none() {
+                listed.stamp = Some(unpacking.create(&masked, &self.content)?);
+                tree.differing.insert(number);
+            }
+            tree.listing.push(&listed);
         }
-        unpacking.writer.finish().map(|()| listing)
+        unpacking.writer.finish().map(|()| tree)
     }
 }
 
 impl Unpacking<'_> {
-    /// Creates an entry and returns its stamp.
-    fn add(&mut self, listed: &Listed, content: &Content) -> Result<Stamp, TreeError> {
+    /// Moves to an entry. Adds it if it is a directory or an unchanged file, and then returns its stamp.
+    fn carry_over(&mut self, listed: &Listed, content: &Content) -> Result<Option<Stamp>, TreeError> {
         let entry = &listed.entry;
         self.earlier.advance(entry);
         self.writer.leave_until(entry.depth())?;
         if entry.kind == Kind::Directory {
-            return self.writer.directory(entry).map(|()| stamp::of_directory());
+            return self.writer.directory(entry).map(|()| Some(stamp::of_directory()));
         }
+
         if self.writer.take_leftover(entry)
             && let Some(stamp) = self.confirm(listed, content)?
         {
-            return Ok(stamp);
+            return Ok(Some(stamp));
         }
-        if let Some(stamp) = self.reuse(listed, content)? {
-            return Ok(stamp);
-        }
+        self.reuse(listed, content)
+    }
+
+    /// Adds an entry that was not carried over, and returns its stamp.
+    fn create(&self, listed: &Listed, content: &Content) -> Result<Stamp, TreeError> {
+        let entry = &listed.entry;
         match &entry.kind {
             Kind::Symlink { target } => self.writer.symlink(entry, target)?,
             Kind::File { .. } | Kind::Directory => {

@@ -7,6 +7,7 @@ use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
+use grapevine_testbed::wait::eventually;
 
 use crate::applications::wait_for_output;
 use crate::content::random_bytes;
@@ -26,13 +27,21 @@ struct Site {
 
 impl Site {
     async fn start(fleet: &Fleet, suffix: &'static str, has_hard_links: bool) -> Self {
+        Self::start_with(fleet, suffix, |deployment, _| deployment.with("hard-links", has_hard_links)).await
+    }
+
+    /// `add_keys` also gets the workspace's path.
+    async fn start_with(
+        fleet: &Fleet,
+        suffix: &'static str,
+        add_keys: impl Fn(Deployment, &str) -> Deployment,
+    ) -> Self {
         let workspace = Workspace::new(fleet);
         let root = workspace.path("").display().to_string();
         let page = format!("live{suffix}");
         let deployment = Deployment::new("alice/code", workspace.path("live"))
-            .with("reload", ["sh", "-c", RELOAD, root.as_str(), page.as_str()])
-            .with("hard-links", has_hard_links);
-        let machine = fleet.new_machine("web-1").deploy(&deployment).start().await;
+            .with("reload", ["sh", "-c", RELOAD, root.as_str(), page.as_str()]);
+        let machine = fleet.new_machine("web-1").deploy(&add_keys(deployment, &root)).start().await;
         Self { machine, workspace, suffix, padding: Vec::new() }
     }
 
@@ -120,4 +129,40 @@ async fn single_file_always_gets_newer() {
     let site = Site::start(&fleet, "", false).await;
     site.push_roll_back_and_revert();
     site.assert_push_repairs_nothing();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unchanged_file_gets_newer_than_the_edit_of_a_drain() {
+    const DRAIN: &str =
+        r#"cd "$0" && if [ -e live/page ]; then printf off >live/page && touch -r live/page edited; fi"#;
+    let fleet = Fleet::open(0, &[]);
+    let site = Site::start_with(&fleet, "/page", |deployment, root| {
+        deployment.with("drain", ["sh", "-c", DRAIN, root]).shell("undrain", "true")
+    })
+    .await;
+    site.push("one", 0);
+
+    site.workspace.write("code/logo", "logo");
+    site.push("one", 0);
+    site.assert_newer("one", site.time("edited").unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hard_link_from_the_spare_gets_newer_than_a_replaced_live_file() {
+    let fleet = Fleet::open(0, &[]);
+    let site = Site::start(&fleet, "/page", true).await;
+    // A smaller tree has no spare.
+    for number in 0..1_000 {
+        site.workspace.write(&format!("code/assets/{number}"), "asset");
+    }
+    site.push("one", 0);
+    let spare = site.workspace.path("live").canonicalize().unwrap().with_extension("next");
+    eventually("the spare has the page", async || spare.join("page").exists()).await;
+
+    site.workspace.write("edit", "off");
+    fs::rename(site.workspace.path("edit"), site.workspace.path("live/page")).unwrap();
+    let edited = site.time("live/page").unwrap();
+    site.workspace.write("code/logo", "logo");
+    site.push("one", 0);
+    site.assert_newer("one", edited);
 }
