@@ -12,6 +12,7 @@ use grapevine_deploy::deploy::destination::Destination;
 use grapevine_tree::unpack::early_copy::{Part, parts};
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
+use shared::content::manifest::ChunkLocation;
 use shared::ids::ManifestHash;
 use tracing::debug;
 
@@ -169,7 +170,7 @@ impl Copier {
 }
 
 /// Fills `buffer` with a range of `blob`. Hashes every chunk again, because nothing verifies the copy afterwards.
-/// `last_chunk` keeps the last verified chunk, in which the next part usually starts.
+/// `last_chunk` keeps the last chunk that crossed an end of a range, because the next part usually starts in it.
 fn read_verified(
     blob: &LocalBlob,
     range: Range<u64>,
@@ -178,13 +179,19 @@ fn read_verified(
 ) -> io::Result<()> {
     for chunk in chunks_in(&blob.manifest, range.clone()) {
         let location = blob.manifest.chunk(chunk).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let len = location.len_bytes as usize;
+        if location.offset >= range.start
+            && let Some(whole) = buffer.split_off_mut(..len)
+        {
+            read_chunk(blob, &location, whole)?;
+            continue;
+        }
+
         let bytes = if let Some((_, bytes)) = last_chunk.take().filter(|(number, _)| *number == chunk) {
             bytes
         } else {
-            let bytes = blob.file.read(location.offset, location.len_bytes)?;
-            if blake3::hash(&bytes) != location.hash.0 {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk does not match its hash"));
-            }
+            let mut bytes = vec![0; len];
+            read_chunk(blob, &location, &mut bytes)?;
             bytes
         };
 
@@ -194,4 +201,12 @@ fn read_verified(
         *last_chunk = Some((chunk, bytes));
     }
     if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
+
+fn read_chunk(blob: &LocalBlob, location: &ChunkLocation, buffer: &mut [u8]) -> io::Result<()> {
+    blob.file.read_into(buffer, location.offset)?;
+    if blake3::hash(buffer) != location.hash.0 {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk does not match its hash"));
+    }
+    Ok(())
 }
