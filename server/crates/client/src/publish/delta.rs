@@ -79,11 +79,13 @@ impl Delta {
     ) -> Result<Self, TreeError> {
         let size_bytes = source.size_bytes();
         let needs_hash = is_rescan || !known.is_extended;
-        let index = cache.as_ref().filter(|_| !needs_hash).and_then(Cache::load);
+        let index = if needs_hash { None } else { cache.as_ref().and_then(Cache::load) };
         let remembered = cache.map(|cache| (cache, source.contents().listing()));
         let base = index.map(|index| (source.contents().matches(&index), index)).map(|(all, it)| (it.manifest, all));
-        let matches = base.iter().filter(|_| known.count() > 0).flat_map(|(_, matches)| matches.as_slice());
-        let changed_bytes = size_bytes - matches.map(|found| found.len).sum::<u64>();
+
+        let matches = base.iter().flat_map(|(_, matches)| matches.as_slice());
+        let unchanged_bytes = if known.count() > 0 { matches.map(|found| found.len).sum() } else { 0 };
+        let changed_bytes = size_bytes - unchanged_bytes;
         let is_announced = known.is_prefetched && changed_bytes >= MIN_NEW_BYTES.max(size_bytes / HASH_FIRST_DIVISOR);
         let is_listed = is_announced || known.base_chunks > 0;
         let known = Arc::new(known);
@@ -91,7 +93,7 @@ impl Delta {
             return Ok(Self { known, remembered, needs_hash, base, is_listed, hash: None, old: None });
         }
 
-        let base = base.filter(|_| !is_announced);
+        let base = if is_announced { None } else { base };
         let pass =
             Pass { source, runtime, base: base.as_ref(), known: &known, needs_records: false, trusts_base: false };
         let (manifest, hash) = pass.list(&mut keys, is_announced || needs_hash)?;
@@ -111,14 +113,13 @@ impl Delta {
         mut keys: KeySearch,
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Option<ContentHash>, TreeError> {
-        let manifest = self
-            .base
-            .as_ref()
-            .filter(|_| self.hash.is_some() && self.known.is_prefetched)
-            .map(|(manifest, _)| manifest);
         let mut head = Vec::new();
         DeltaRecord::Size(source.size_bytes()).encode(&mut head);
-        if let Some(bytes) = manifest.and_then(|manifest| self.announcement(manifest)) {
+        if self.hash.is_some()
+            && self.known.is_prefetched
+            && let Some((manifest, _)) = &self.base
+            && let Some(bytes) = self.announcement(manifest)
+        {
             DeltaRecord::Manifest(bytes).encode(&mut head);
         }
         send(head, 0).map_err(TreeError::Output)?;

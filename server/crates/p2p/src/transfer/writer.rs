@@ -241,7 +241,9 @@ impl Writer {
             None => {
                 let bytes = source.read(location.offset, location.len_bytes)?;
                 let mut patch = None;
-                if let Some(base) = base.filter(|_| self.compression.is_patch_due()) {
+                if let Some(base) = base
+                    && self.compression.is_patch_due()
+                {
                     // A relay passes on the patches in which a store has found moved data.
                     let search = Search { new: &source.blob.manifest, pacing: &mut self.compression.searches };
                     let search = self.shared_blobs.uplink.has_store().then_some(search);

@@ -120,7 +120,8 @@ impl Actor {
     pub(super) fn place_arrived(&mut self, name: ManifestHash) {
         self.blobs.update(name, |activity| activity.awaited_chunk = None);
         if let Some(blob) = self.inventory.partial(name) {
-            let copier = self.copiers.active.get(&name).map(|(copier, _)| copier).filter(|_| !blob.is_placing());
+            let copier =
+                if blob.is_placing() { None } else { self.copiers.active.get(&name).map(|(copier, _)| copier) };
             // Another reference belongs to a running job, whose result names the awaited chunk again.
             if copier.is_some_and(|copier| Arc::strong_count(copier) > 1 || copier.is_finished()) {
                 return;
