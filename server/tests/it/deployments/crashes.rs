@@ -3,8 +3,11 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use grapevine_base::log_lines::Line;
+use grapevine_control::wire::deploy_state::State;
 use grapevine_testbed::process::write_script;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
+use shared::ids::Version;
 use shared::rng::Rng;
 
 use crate::deployments::Site;
@@ -100,6 +103,44 @@ async fn interrupted_restore_is_completed() {
 }
 
 #[tokio::test]
+async fn release_that_is_overtaken_after_a_kill_stays_until_the_next_change() {
+    let mut site = Site::start("", &[]).await;
+    site.push("a", 0);
+    site.workspace.write("hold-reload", "");
+    site.workspace.write("site/page", "b");
+    site.workspace.run("push site");
+    eventually("the reload runs", async || site.hook_log().contains("reload b")).await;
+    eventually("the reload is recorded", async || !site.workspace.read("srv/.live.releases/command").is_empty()).await;
+    site.web.kill();
+    site.web.restart();
+
+    // The restarted peer waits for the old reload, and has v3 by the time that it ends.
+    site.workspace.write("site/page", "c");
+    site.workspace.run("push site");
+    let file = state(&site).releases.live.unwrap().file;
+    site.web.process().wait_for_log(Line::Holds(&file, Version(3)));
+    fs::remove_file(site.workspace.path("hold-reload")).unwrap();
+    site.push("c", 0);
+    // v1 is the last other release that has passed, and the workers of v2 may still be finishing.
+    assert_eq!(retained(&site).len(), 3);
+    assert_eq!(site.releases(), ["v1", "v2", "v3"]);
+
+    site.push("d", 0);
+    eventually("both are deleted", async || site.releases() == ["v3", "v4"]).await;
+}
+
+fn state(site: &Site) -> State {
+    serde_json::from_str(&site.workspace.read("srv/.live.releases/state.json")).unwrap()
+}
+
+/// Returns the directories of the live and the previous release, and of one that was replaced before it had passed.
+fn retained(site: &Site) -> Vec<String> {
+    let state = state(site);
+    let releases = [state.releases.live.unwrap(), state.releases.previous.unwrap()].into_iter().chain(state.replaced);
+    releases.map(|release| format!("srv/.live.releases/{}", release.dir)).collect()
+}
+
+#[tokio::test]
 async fn live_tree_is_complete_after_a_kill_at_any_time() {
     const FILES: usize = 300;
     /// The kills are spread over this time after the release's directory appears.
@@ -111,9 +152,9 @@ async fn live_tree_is_complete_after_a_kill_at_any_time() {
         let names = (1..FILES).map(|number| format!("site/{}/{number}", number % 10));
         names.chain(["site/page".to_owned()]).for_each(|name| site.workspace.write(&name, round.to_string()));
     };
-    let assert_complete = |site: &Site| {
-        let page = site.live_page();
-        let is_same = |number: usize| site.workspace.read(&format!("srv/live/{}/{number}", number % 10)) == page;
+    let assert_complete = |site: &Site, dir: &str| {
+        let page = site.workspace.read(&format!("{dir}/page"));
+        let is_same = |number: usize| site.workspace.read(&format!("{dir}/{}/{number}", number % 10)) == page;
         assert!(!page.is_empty() && (1..FILES).all(is_same), "mixed or partial release {page:?}");
     };
     write(&site, 0);
@@ -129,11 +170,16 @@ async fn live_tree_is_complete_after_a_kill_at_any_time() {
         }
         tokio::time::sleep(rng.duration(WINDOW * (round - 1) / kills, WINDOW * round / kills)).await;
         site.web.kill();
-        assert_complete(&site);
+        assert_complete(&site, "srv/live");
         site.web.restart();
     }
     site.push(&kills.to_string(), 0);
-    assert_complete(&site);
+    assert_complete(&site, "srv/live");
     assert_eq!(site.take_hook_runs().last().unwrap(), &format!("reload {kills} {kills}"));
-    eventually("partial releases are deleted", async || site.releases().len() == 2).await;
+
+    let retained = retained(&site);
+    eventually("partial releases are deleted", async || site.releases().len() == retained.len()).await;
+    for dir in &retained {
+        assert_complete(&site, dir);
+    }
 }

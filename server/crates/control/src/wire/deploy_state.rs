@@ -19,7 +19,7 @@ pub struct State {
     pub rejected: Option<Rejection>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trial: Option<TrialRelease>,
-    /// The candidate that the latest change has replaced. Its workers may still be finishing.
+    /// The release that the latest change has replaced before it had passed. Its workers may still be finishing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced: Option<Release>,
     #[serde(skip_serializing_if = "Option::is_none")]
