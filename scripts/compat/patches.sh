@@ -24,5 +24,11 @@ patched_download() {
     exported first image
     patched=$(($(received_bytes first) - whole))
     ((patched > 0 && patched < whole / 10)) || die "the second version took $patched bytes, and the first $whole"
+
+    # The data moves, as that of a renamed file does. Only newer releases can patch that, but every pair must deliver it.
+    { tail -n +1001 image && head -n 1000 image; } | sed 's/^2/3/' >moved
+    mv moved image
+    reports '.version == 3 and .wait.complete' "$other" push image --wait "$TIMEOUT_SECONDS"
+    exported first image
     stop first bridge server
 }

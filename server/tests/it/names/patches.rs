@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::proxy::{Interruption, Proxy};
+use grapevine_testbed::wait::wait_for;
 use reqwest::Method;
 use shared::content::block_patch::{self, Checksums};
 use shared::content::sharing::{Match, Matches};
@@ -76,6 +77,24 @@ fn push_survives_lost_checksums_and_a_replaced_base() {
         workspace.run("pull app copy");
         assert!(fs::read(workspace.path("copy")).unwrap() == content(stamp), "{request}");
     }
+}
+
+#[test]
+fn push_does_without_checksums_that_never_arrive() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    push(&fleet, &stamped(0, 2 * MIB));
+    workspace.write("app", stamped(1, 2 * MIB));
+
+    let proxy = Proxy::start(fleet.port);
+    let outcome =
+        workspace.run_interrupted("push app", proxy.interrupt("GET /checksums", Interruption::Pause(0)), || {
+            wait_for("whole chunks are uploaded", || proxy.request_bytes() > 2 * MIB as u64);
+        });
+
+    assert_eq!(outcome.status, Some(0), "{outcome:?}");
+    workspace.run("pull app copy");
+    assert!(fs::read(workspace.path("copy")).unwrap() == stamped(1, 2 * MIB));
 }
 
 #[test]
