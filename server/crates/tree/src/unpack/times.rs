@@ -14,7 +14,7 @@ use crate::unpack::stamp;
 /// Web servers and interpreters compare whole seconds.
 pub const STEP: Duration = Duration::from_secs(1);
 
-/// What unpacking a release has found, so that a swap right afterwards need not inspect both trees again.
+/// The entries in which a new release may differ from its base. A prompt swap compares only these.
 #[derive(Debug)]
 pub struct Comparison {
     pub release: PathBuf,
