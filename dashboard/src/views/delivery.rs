@@ -114,24 +114,30 @@ mod tests {
         serde_json::from_str(&delivery.to_string()).unwrap()
     }
 
-    #[test]
-    fn names_and_hook_output_are_escaped() {
-        let html =
-            render(row(&delivery(&[machine("<b>", "failed", Some("hook failed\n<i>\n\u{202e}x"))]).machines[0], 1));
-        assert!(html.contains("&lt;b&gt;</a>") && html.contains("&lt;i&gt;\n\u{fffd}x</pre>"), "{html}");
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn rows_are_limited_after_the_search() {
-        let machines: Vec<_> = (0..1000).map(|n| machine(&format!("web-{n}"), "fetching", None)).collect();
-        let delivery = delivery(&machines).into();
-        let rows = |search| render(crate::views::rollout::table(&delivery, search, 50)).matches("value=\"25\"").count();
-        assert_eq!(["", "WEB-999", "fetching", "failed"].map(rows), [50, 1, 50, 0]);
-    }
+        #[test]
+        fn names_and_hook_output_are_escaped() {
+            let html =
+                render(row(&delivery(&[machine("<b>", "failed", Some("hook failed\n<i>\n\u{202e}x"))]).machines[0], 1));
+            assert!(html.contains("&lt;b&gt;</a>") && html.contains("&lt;i&gt;\n\u{fffd}x</pre>"), "{html}");
+        }
 
-    #[test]
-    fn only_a_complete_rollout_gets_a_tick() {
-        let of = |expected, done, offline| outcome(&RolloutCounts { expected, done, offline, ..Default::default() });
-        assert_eq!([of(0, 0, 0), of(9, 1, 8), of(2, 2, 0)], ["incomplete", "alarm", "complete"]);
+        #[test]
+        fn rows_are_limited_after_the_search() {
+            let machines: Vec<_> = (0..1000).map(|n| machine(&format!("web-{n}"), "fetching", None)).collect();
+            let delivery = delivery(&machines).into();
+            let rows =
+                |search| render(crate::views::rollout::table(&delivery, search, 50)).matches("value=\"25\"").count();
+            assert_eq!(["", "WEB-999", "fetching", "failed"].map(rows), [50, 1, 50, 0]);
+        }
+
+        #[test]
+        fn only_a_complete_rollout_gets_a_tick() {
+            let of =
+                |expected, done, offline| outcome(&RolloutCounts { expected, done, offline, ..Default::default() });
+            assert_eq!([of(0, 0, 0), of(9, 1, 8), of(2, 2, 0)], ["incomplete", "alarm", "complete"]);
+        }
     }
 }

@@ -89,24 +89,28 @@ mod tests {
     use crate::model::testing::{Fleet, V1, peer};
     use crate::views::render;
 
-    #[test]
-    fn bars_scale_to_the_largest_count() {
-        let html = render(histogram(&[("idle", vec![300, 1]), ("bad", vec![30, 0])]));
-        assert!(html.contains("\"idle\" d=\"M0 100v-100h50.000v100v-1h50.000v1z\""), "{html}");
-        assert!(html.contains("\"bad\" d=\"M0 100v-30h50.000v30v-0h50.000v0z\""), "{html}");
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn rejected_version_is_announced_and_downloaded_but_not_applied() {
-        let mut fleet = Fleet::of(1);
-        fleet.upload("f");
-        fleet.deliver(1);
-        let error = Some("check failed".to_owned());
-        fleet.emit(Event::MachineFinished { peer: peer(1), file: fleet.file.clone(), version: V1, error });
-        let html = render(log(&fleet.model, fleet.overview().log.iter(), &|_| "nginx".to_owned(), 0, false));
-        for step in ["nginx v1 was announced to web-1", "web-1 downloaded nginx v1", "nginx v1 failed on web-1"] {
-            assert!(html.contains(step), "{html}");
+        #[test]
+        fn bars_scale_to_the_largest_count() {
+            let html = render(histogram(&[("idle", vec![300, 1]), ("bad", vec![30, 0])]));
+            assert!(html.contains("\"idle\" d=\"M0 100v-100h50.000v100v-1h50.000v1z\""), "{html}");
+            assert!(html.contains("\"bad\" d=\"M0 100v-30h50.000v30v-0h50.000v0z\""), "{html}");
         }
-        assert!(!html.contains("applied") && !html.contains("finished"), "{html}");
+
+        #[test]
+        fn rejected_version_is_announced_and_downloaded_but_not_applied() {
+            let mut fleet = Fleet::of(1);
+            fleet.upload("f");
+            fleet.deliver(1);
+            let error = Some("check failed".to_owned());
+            fleet.emit(Event::MachineFinished { peer: peer(1), file: fleet.file.clone(), version: V1, error });
+            let html = render(log(&fleet.model, fleet.overview().log.iter(), &|_| "nginx".to_owned(), 0, false));
+            for step in ["nginx v1 was announced to web-1", "web-1 downloaded nginx v1", "nginx v1 failed on web-1"] {
+                assert!(html.contains(step), "{html}");
+            }
+            assert!(!html.contains("applied") && !html.contains("finished"), "{html}");
+        }
     }
 }

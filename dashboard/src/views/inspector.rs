@@ -135,62 +135,69 @@ mod tests {
     use super::*;
     use crate::views::render;
 
-    #[test]
-    fn links_and_counters_have_labels() {
-        let link = |id: u8, round_trip_us, is_eager| {
-            let peer_id = PeerId([id; 32]).to_string();
-            LinkOut { peer_id, round_trip_us, is_eager }
-        };
-        let report = PeerSaysOut {
-            links: vec![link(1, Some(240), true), link(2, Some(12_400), false), link(3, None, false)],
-            known_addresses: 9,
-            counters: [("received.news".to_owned(), 1200)].into(),
-        };
-        let one = render(links(&Model::default(), &report, Some(&PeerId([2; 32]))));
-        assert!(one.contains("12 ms") && one.matches("<tr>").count() == 1, "{one}");
-        let rows = render(links(&Model::default(), &report, None));
-        for expected in ["240 µs</td><td>pushed", "12 ms</td><td>announced", "not measured"] {
-            assert!(rows.contains(expected), "{rows}");
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn links_and_counters_have_labels() {
+            let link = |id: u8, round_trip_us, is_eager| {
+                let peer_id = PeerId([id; 32]).to_string();
+                LinkOut { peer_id, round_trip_us, is_eager }
+            };
+            let report = PeerSaysOut {
+                links: vec![link(1, Some(240), true), link(2, Some(12_400), false), link(3, None, false)],
+                known_addresses: 9,
+                counters: [("received.news".to_owned(), 1200)].into(),
+            };
+            let one = render(links(&Model::default(), &report, Some(&PeerId([2; 32]))));
+            assert!(one.contains("12 ms") && one.matches("<tr>").count() == 1, "{one}");
+            let rows = render(links(&Model::default(), &report, None));
+            for expected in ["240 µs</td><td>pushed", "12 ms</td><td>announced", "not measured"] {
+                assert!(rows.contains(expected), "{rows}");
+            }
+            assert_eq!(
+                render(counters(&report)),
+                "<tr><th scope=\"row\">updates received</th><td>1\u{202f}200</td></tr>"
+            );
         }
-        assert_eq!(render(counters(&report)), "<tr><th scope=\"row\">updates received</th><td>1\u{202f}200</td></tr>");
-    }
 
-    #[test]
-    fn files_show_their_download_state() {
-        let (peer, mut overview) = (PeerId([1; 32]), Overview::new(10, true));
-        let [one, two] = ["1", "2"].map(|id| id.parse::<FileId>().unwrap());
-        overview.load_catalogue(peer, [(one.clone(), Version(1)), (two, Version(3))]);
-        overview.load_contents(peer, [(one, Version(1))]);
-        let mut model = Model::default();
-        model.apply(StreamFrame::snapshot(overview), true).unwrap();
-        let name = |file: &FileId| format!("<{file}>");
-        let item = |id, rest| format!("<li><a href=\"#files/{id}\">&lt;{id}&gt;</a> {rest}</li>");
-        let expected = format!("{}{}", item(2, "v3: metadata only"), item(1, "v1: complete"));
-        assert_eq!(render(files(&model, &peer, &name)), expected);
-        let (file, version, change) = ("1".parse().unwrap(), Version(2), ChangeKind::Updated);
-        let event = Event::FileStored { file, version, change, size_bytes: 1, audience: Audience::default() };
-        model.apply(StreamFrame::Batch { entries: vec![Entry { seq: 1, at_ms: 1, event }] }, true).unwrap();
-        assert!(render(files(&model, &peer, &name)).contains("</a> v1: v2 not received</li>"));
-        assert_eq!(render(files(&model, &PeerId([2; 32]), &name)), "");
-    }
+        #[test]
+        fn files_show_their_download_state() {
+            let (peer, mut overview) = (PeerId([1; 32]), Overview::new(10, true));
+            let [one, two] = ["1", "2"].map(|id| id.parse::<FileId>().unwrap());
+            overview.load_catalogue(peer, [(one.clone(), Version(1)), (two, Version(3))]);
+            overview.load_contents(peer, [(one, Version(1))]);
+            let mut model = Model::default();
+            model.apply(StreamFrame::snapshot(overview), true).unwrap();
+            let name = |file: &FileId| format!("<{file}>");
+            let item = |id, rest| format!("<li><a href=\"#files/{id}\">&lt;{id}&gt;</a> {rest}</li>");
+            let expected = format!("{}{}", item(2, "v3: metadata only"), item(1, "v1: complete"));
+            assert_eq!(render(files(&model, &peer, &name)), expected);
+            let (file, version, change) = ("1".parse().unwrap(), Version(2), ChangeKind::Updated);
+            let event = Event::FileStored { file, version, change, size_bytes: 1, audience: Audience::default() };
+            model.apply(StreamFrame::Batch { entries: vec![Entry { seq: 1, at_ms: 1, event }] }, true).unwrap();
+            assert!(render(files(&model, &peer, &name)).contains("</a> v1: v2 not received</li>"));
+            assert_eq!(render(files(&model, &PeerId([2; 32]), &name)), "");
+        }
 
-    #[test]
-    fn server_component_shows_its_role_and_outage() {
-        let mut model = Model::default();
-        assert_eq!(render(server_component(&model, 0)), "");
-        let broker = Some(PartState::Down { reason: "no <route>".to_owned() });
-        let overview = Overview { broker, ..Overview::new(10, false) };
-        model.apply(StreamFrame::snapshot(overview), true).unwrap();
-        assert!(
-            render(server_component(&model, 1)).starts_with("<h2>outbox</h2><p>Keeps"),
-            "{}",
-            render(server_component(&model, 1))
-        );
-        assert!(
-            render(server_component(&model, 2)).ends_with("Unavailable: no &lt;route&gt;</p>"),
-            "{}",
-            render(server_component(&model, 2))
-        );
-        assert_eq!(render(server_component(&model, 3)), "", "the bridge is external");
+        #[test]
+        fn server_component_shows_its_role_and_outage() {
+            let mut model = Model::default();
+            assert_eq!(render(server_component(&model, 0)), "");
+            let broker = Some(PartState::Down { reason: "no <route>".to_owned() });
+            let overview = Overview { broker, ..Overview::new(10, false) };
+            model.apply(StreamFrame::snapshot(overview), true).unwrap();
+            assert!(
+                render(server_component(&model, 1)).starts_with("<h2>outbox</h2><p>Keeps"),
+                "{}",
+                render(server_component(&model, 1))
+            );
+            assert!(
+                render(server_component(&model, 2)).ends_with("Unavailable: no &lt;route&gt;</p>"),
+                "{}",
+                render(server_component(&model, 2))
+            );
+            assert_eq!(render(server_component(&model, 3)), "", "the bridge is external");
+        }
     }
 }

@@ -109,27 +109,32 @@ mod tests {
     use super::*;
     use crate::views::render;
 
-    #[test]
-    fn lane_shows_thread_activity_over_time() {
-        let mut lab = LabView::default();
-        let steps = [(100, LabStep::WaitsForPermit), (150, LabStep::Works), (180, LabStep::Generated { packet: 0 })];
-        let steps = steps.into_iter().chain([(300, LabStep::ReleasedPermit)]);
-        for (seq, (at_ms, step)) in (1..).zip(steps) {
-            let event = Event::Lab { run: "a".to_owned(), thread: LabThread::Producer(0), step };
-            lab.apply(&Entry { seq, at_ms, event });
-        }
-        let html = render(lanes(&lab));
-        let rects = [
-            "x=\"0\" width=\"250\" height=\"1\" data-mood=\"wait\"",
-            "x=\"250\" width=\"750\" height=\"1\" data-mood=\"work\"",
-        ];
-        assert!(rects.iter().all(|rect| html.contains(rect)), "{html}");
-        assert!(html.contains(&step_label(&LabStep::ReleasedPermit)), "{html}");
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn steps_narrow_the_possible_interleavings() {
-        let possible = |taken: &[usize]| render(interleavings(taken)).matches("data-possible=\"true\"").count();
-        assert_eq!([possible(&[]), possible(&[0]), possible(&[0, 1]), possible(&[0, 1, 1])], [6, 3, 2, 1]);
+        #[test]
+        fn lane_shows_thread_activity_over_time() {
+            let mut lab = LabView::default();
+            let steps =
+                [(100, LabStep::WaitsForPermit), (150, LabStep::Works), (180, LabStep::Generated { packet: 0 })];
+            let steps = steps.into_iter().chain([(300, LabStep::ReleasedPermit)]);
+            for (seq, (at_ms, step)) in (1..).zip(steps) {
+                let event = Event::Lab { run: "a".to_owned(), thread: LabThread::Producer(0), step };
+                lab.apply(&Entry { seq, at_ms, event });
+            }
+            let html = render(lanes(&lab));
+            let rects = [
+                "x=\"0\" width=\"250\" height=\"1\" data-mood=\"wait\"",
+                "x=\"250\" width=\"750\" height=\"1\" data-mood=\"work\"",
+            ];
+            assert!(rects.iter().all(|rect| html.contains(rect)), "{html}");
+            assert!(html.contains(&step_label(&LabStep::ReleasedPermit)), "{html}");
+        }
+
+        #[test]
+        fn steps_narrow_the_possible_interleavings() {
+            let possible = |taken: &[usize]| render(interleavings(taken)).matches("data-possible=\"true\"").count();
+            assert_eq!([possible(&[]), possible(&[0]), possible(&[0, 1]), possible(&[0, 1, 1])], [6, 3, 2, 1]);
+        }
     }
 }

@@ -146,59 +146,70 @@ mod tests {
     use super::*;
     use crate::views::render;
 
-    #[test]
-    fn only_a_complete_rollout_has_a_tick() {
-        let counts = |expected, done| RolloutCounts { expected, done, ..RolloutCounts::default() };
-        for (counts, status) in [
-            (counts(9, 9), "complete"),
-            (RolloutCounts { offline: 8, ..counts(9, 1) }, "alarm"),
-            (RolloutCounts { failed: 1, ..counts(9, 8) }, "alarm"),
-            (RolloutCounts { legacy: 1, ..counts(9, 8) }, "open"),
-            (counts(0, 0), "open"),
-        ] {
-            let html = render(rollout(&counts));
-            assert!(html.contains(&format!("data-status=\"{status}\"")), "{html}");
-            assert_eq!(html.contains('✓'), status == "complete", "{html}");
-        }
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn large_fleet_has_one_segment_per_state() {
-        let counts = RolloutCounts { expected: 1000, done: 990, failed: 10, ..RolloutCounts::default() };
-        let html = render(rollout_bar(&counts));
-        assert!(html.contains("M0 10v-10h990v10z") && html.contains("\"bad\" d=\"M990 10v-10h10v10z"), "{html}");
-    }
-
-    #[test]
-    fn peers_of_unknown_status_are_dashed() {
-        let line = render(complete_bar(&Reach { have: 2, elsewhere: 3, ..Reach::default() }));
-        assert!(line.contains("0 0 5 10") && line.contains("\"unknown\" d=\"M2 5.5h3\""), "{line}");
-    }
-
-    #[test]
-    fn cell_height_shows_each_peers_progress() {
-        let (file, version, owner): (FileId, _, _) = ("f".parse().unwrap(), Version(1), None);
-        let [a, b, c, d] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
-        let mut overview = Overview::new(10, true);
-        let mut emit = |event| {
-            let seq = overview.seq + 1;
-            overview.apply(Entry { seq, at_ms: seq, event });
-            Some(render(cells(&overview, overview.files.get(&file)?)))
-        };
-        for peer in [a, b, c, d] {
-            let addr = ([127, 0, 0, peer.0[0]], 9001).into();
-            emit(Event::PeerStarted { peer, addr, files: 0 });
+        #[test]
+        fn only_a_complete_rollout_has_a_tick() {
+            let counts = |expected, done| RolloutCounts { expected, done, ..RolloutCounts::default() };
+            for (counts, status) in [
+                (counts(9, 9), "complete"),
+                (RolloutCounts { offline: 8, ..counts(9, 1) }, "alarm"),
+                (RolloutCounts { failed: 1, ..counts(9, 8) }, "alarm"),
+                (RolloutCounts { legacy: 1, ..counts(9, 8) }, "open"),
+                (counts(0, 0), "open"),
+            ] {
+                let html = render(rollout(&counts));
+                assert!(html.contains(&format!("data-status=\"{status}\"")), "{html}");
+                assert_eq!(html.contains('✓'), status == "complete", "{html}");
+            }
         }
-        let applied =
-            |peer| Event::UpdateApplied { peer, file: file.clone(), version, deleted: false, files: 1, owner: None };
-        for peer in [a, b] {
-            emit(applied(peer));
+
+        #[test]
+        fn large_fleet_has_one_segment_per_state() {
+            let counts = RolloutCounts { expected: 1000, done: 990, failed: 10, ..RolloutCounts::default() };
+            let html = render(rollout_bar(&counts));
+            assert!(html.contains("M0 10v-10h990v10z") && html.contains("\"bad\" d=\"M990 10v-10h10v10z"), "{html}");
         }
-        emit(Event::ContentHeld { peer: a, file: file.clone(), version, took_ms: None, owner });
-        let shown: Option<String> = emit(Event::PeerStopped { peer: d, state: PeerState::Killed });
-        let [high, half, low, dead] = ["M0 10v-10h.85v10z", "M1 10v-5h.85v5z", "M2 10v-2h.85v2z", "M3 10v-2h.85v2z"];
-        let path = |tone: &str, path: &str| format!("<path data-tone=\"{tone}\" d=\"{path}\"></path>");
-        let wanted = [path("news", &format!("{high}{half}")), path("wait", low), path("bad", dead)].concat();
-        assert!(shown.as_ref().is_some_and(|shown| shown.contains(&wanted)), "{shown:?}");
+
+        #[test]
+        fn peers_of_unknown_status_are_dashed() {
+            let line = render(complete_bar(&Reach { have: 2, elsewhere: 3, ..Reach::default() }));
+            assert!(line.contains("0 0 5 10") && line.contains("\"unknown\" d=\"M2 5.5h3\""), "{line}");
+        }
+
+        #[test]
+        fn cell_height_shows_each_peers_progress() {
+            let (file, version, owner): (FileId, _, _) = ("f".parse().unwrap(), Version(1), None);
+            let [a, b, c, d] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
+            let mut overview = Overview::new(10, true);
+            let mut emit = |event| {
+                let seq = overview.seq + 1;
+                overview.apply(Entry { seq, at_ms: seq, event });
+                Some(render(cells(&overview, overview.files.get(&file)?)))
+            };
+            for peer in [a, b, c, d] {
+                let addr = ([127, 0, 0, peer.0[0]], 9001).into();
+                emit(Event::PeerStarted { peer, addr, files: 0 });
+            }
+            let applied = |peer| Event::UpdateApplied {
+                peer,
+                file: file.clone(),
+                version,
+                deleted: false,
+                files: 1,
+                owner: None,
+            };
+            for peer in [a, b] {
+                emit(applied(peer));
+            }
+            emit(Event::ContentHeld { peer: a, file: file.clone(), version, took_ms: None, owner });
+            let shown: Option<String> = emit(Event::PeerStopped { peer: d, state: PeerState::Killed });
+            let [high, half, low, dead] =
+                ["M0 10v-10h.85v10z", "M1 10v-5h.85v5z", "M2 10v-2h.85v2z", "M3 10v-2h.85v2z"];
+            let path = |tone: &str, path: &str| format!("<path data-tone=\"{tone}\" d=\"{path}\"></path>");
+            let wanted = [path("news", &format!("{high}{half}")), path("wait", low), path("bad", dead)].concat();
+            assert!(shown.as_ref().is_some_and(|shown| shown.contains(&wanted)), "{shown:?}");
+        }
     }
 }

@@ -187,20 +187,24 @@ mod tests {
         render(state_filter(&all, None, "")) + &render(row(&all[0], false, false, |_| 0))
     }
 
-    #[test]
-    fn machine_is_not_up_to_date_while_the_bridge_holds_up_a_change() {
-        let mut fleet = Fleet::of(1);
-        fleet.emit(Event::Bridge { state: PartState::Down { reason: String::new() } });
-        assert!(page(&fleet, "online").contains("up to date"));
-        fleet.upload("f");
-        assert!(page(&fleet, "online").contains("1 behind"));
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn machine_is_reconnecting_only_after_a_server_restart() {
-        let html = page(&Fleet::restarted(1), "offline");
-        assert!(html.contains(">reconnecting</span>") && html.contains("Offline 0"), "{html}");
-        let html = page(&Fleet::of(1), "offline");
-        assert!(html.contains(">offline</span>") && html.contains("Offline 1"), "{html}");
+        #[test]
+        fn machine_is_not_up_to_date_while_the_bridge_holds_up_a_change() {
+            let mut fleet = Fleet::of(1);
+            fleet.emit(Event::Bridge { state: PartState::Down { reason: String::new() } });
+            assert!(page(&fleet, "online").contains("up to date"));
+            fleet.upload("f");
+            assert!(page(&fleet, "online").contains("1 behind"));
+        }
+
+        #[test]
+        fn machine_is_reconnecting_only_after_a_server_restart() {
+            let html = page(&Fleet::restarted(1), "offline");
+            assert!(html.contains(">reconnecting</span>") && html.contains("Offline 0"), "{html}");
+            let html = page(&Fleet::of(1), "offline");
+            assert!(html.contains(">offline</span>") && html.contains("Offline 1"), "{html}");
+        }
     }
 }

@@ -151,70 +151,74 @@ mod tests {
     use crate::route::Ripple;
     use crate::views::{events, render, trace};
 
-    #[test]
-    fn pipeline_shows_backlog_and_outages() {
-        let mut model = Model::default();
-        assert_eq!((render(pipeline(&model)), ledger(&model)), (String::new(), String::new()));
-        let broker = PartState::Down { reason: String::new() };
-        let overview = Overview { broker: Some(broker), bridge: Some(PartState::Up), ..Overview::new(10, true) };
-        model.apply(StreamFrame::snapshot(overview), true).unwrap();
-        let outbox = Some(OutboxView { waiting: 1200, set_aside: 0 });
-        model.apply(StreamFrame::Heartbeat { at_ms: 0, seq: 0, outbox }, true).unwrap();
-        let html = render(pipeline(&model));
-        assert!(html.contains("<li data-tone=\"wait\">outbox 1\u{202f}200</li>"), "{html}");
-        assert!(
-            html.contains("<li data-tone=\"bad\">broker unreachable</li><li data-tone=\"ink\">bridge</li>"),
-            "{html}"
-        );
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn user_text_is_escaped() {
-        let mut model = Model::default();
-        let overview = Overview::new(10, true);
-        model.apply(StreamFrame::snapshot(overview), true).unwrap();
-        let (file, evil): (FileId, &str) = ("f".parse().unwrap(), "<img src=\"x\" onerror=a&b>");
-        let (change, audience) = (ChangeKind::Uploaded, Audience::default());
-        let stored = Event::FileStored { file: file.clone(), version: Version(1), change, size_bytes: 1, audience };
-        let fault = Event::ConditionRaised { condition: Condition::DiskFull, detail: evil.to_owned() };
-        let entries: Vec<_> =
-            (1..).zip([stored, fault]).map(|(seq, event)| Entry { seq, at_ms: 3_723_004, event }).collect();
-        model.apply(StreamFrame::Batch { entries: entries.clone() }, true).unwrap();
-        let text = "&lt;img src=\"x\" onerror=a&amp;b&gt;";
-        let summary = render(trace::summary(&model, &file, evil, true));
-        assert!(summary.starts_with(&format!("<h2>{text} v1</h2>")), "{summary}");
-        let link = "<a href=\"../docs/troubleshooting#disk_full\" class=\"critical\">disk full</a>";
-        let item = format!("<li>{link} since 01:02:03: {text}</li>");
-        assert_eq!(render(conditions(&model, 0)), item);
-        let log = render(events::log(&model, entries.iter(), &|_| evil.to_owned(), 0, true));
-        assert!(log.contains(text) && !log.contains("<img"), "{log}");
+        #[test]
+        fn pipeline_shows_backlog_and_outages() {
+            let mut model = Model::default();
+            assert_eq!((render(pipeline(&model)), ledger(&model)), (String::new(), String::new()));
+            let broker = PartState::Down { reason: String::new() };
+            let overview = Overview { broker: Some(broker), bridge: Some(PartState::Up), ..Overview::new(10, true) };
+            model.apply(StreamFrame::snapshot(overview), true).unwrap();
+            let outbox = Some(OutboxView { waiting: 1200, set_aside: 0 });
+            model.apply(StreamFrame::Heartbeat { at_ms: 0, seq: 0, outbox }, true).unwrap();
+            let html = render(pipeline(&model));
+            assert!(html.contains("<li data-tone=\"wait\">outbox 1\u{202f}200</li>"), "{html}");
+            assert!(
+                html.contains("<li data-tone=\"bad\">broker unreachable</li><li data-tone=\"ink\">bridge</li>"),
+                "{html}"
+            );
+        }
 
-        assert!(trace::summary(&model, &"g".parse().unwrap(), evil, true).is_none());
-        let notice =
-            |id: &str| trace::unavailable_notice(&model, &Ripple { file: id.parse().unwrap(), is_by_hops: true });
-        assert!(notice("f").is_empty() && notice("g").contains("no longer available"));
-    }
+        #[test]
+        fn user_text_is_escaped() {
+            let mut model = Model::default();
+            let overview = Overview::new(10, true);
+            model.apply(StreamFrame::snapshot(overview), true).unwrap();
+            let (file, evil): (FileId, &str) = ("f".parse().unwrap(), "<img src=\"x\" onerror=a&b>");
+            let (change, audience) = (ChangeKind::Uploaded, Audience::default());
+            let stored = Event::FileStored { file: file.clone(), version: Version(1), change, size_bytes: 1, audience };
+            let fault = Event::ConditionRaised { condition: Condition::DiskFull, detail: evil.to_owned() };
+            let entries: Vec<_> =
+                (1..).zip([stored, fault]).map(|(seq, event)| Entry { seq, at_ms: 3_723_004, event }).collect();
+            model.apply(StreamFrame::Batch { entries: entries.clone() }, true).unwrap();
+            let text = "&lt;img src=\"x\" onerror=a&amp;b&gt;";
+            let summary = render(trace::summary(&model, &file, evil, true));
+            assert!(summary.starts_with(&format!("<h2>{text} v1</h2>")), "{summary}");
+            let link = "<a href=\"../docs/troubleshooting#disk_full\" class=\"critical\">disk full</a>";
+            let item = format!("<li>{link} since 01:02:03: {text}</li>");
+            assert_eq!(render(conditions(&model, 0)), item);
+            let log = render(events::log(&model, entries.iter(), &|_| evil.to_owned(), 0, true));
+            assert!(log.contains(text) && !log.contains("<img"), "{log}");
 
-    #[test]
-    fn remote_machine_shows_its_escaped_name_and_state() {
-        let mut fleet = Fleet::of(0);
-        fleet.report(1, |machine| (machine.name, machine.files_failed) = ("<b>".to_owned(), 1));
-        let html = render(peer(&fleet.model, &testing::peer(1)));
-        assert!(["&lt;b&gt;", "online", "1 failed"].iter().all(|text| html.contains(text)), "{html}");
-        fleet.set_state(1, MachineState::Offline);
-        assert!(render(peer(&fleet.model, &testing::peer(1))).contains("offline"));
-    }
+            assert!(trace::summary(&model, &"g".parse().unwrap(), evil, true).is_none());
+            let notice =
+                |id: &str| trace::unavailable_notice(&model, &Ripple { file: id.parse().unwrap(), is_by_hops: true });
+            assert!(notice("f").is_empty() && notice("g").contains("no longer available"));
+        }
 
-    #[test]
-    fn unlinked_server_shows_its_peer_address() {
-        assert!(render(link_help(&Fleet::of(0).model)).contains("grapevine peer --peer 127.0.0.1:9000"));
-        assert!(link_help(&Fleet::of(1).model).is_none());
-    }
+        #[test]
+        fn remote_machine_shows_its_escaped_name_and_state() {
+            let mut fleet = Fleet::of(0);
+            fleet.report(1, |machine| (machine.name, machine.files_failed) = ("<b>".to_owned(), 1));
+            let html = render(peer(&fleet.model, &testing::peer(1)));
+            assert!(["&lt;b&gt;", "online", "1 failed"].iter().all(|text| html.contains(text)), "{html}");
+            fleet.set_state(1, MachineState::Offline);
+            assert!(render(peer(&fleet.model, &testing::peer(1))).contains("offline"));
+        }
 
-    #[test]
-    fn unlinked_cluster_asks_for_an_invitation() {
-        let html = render(invitation_help(&Fleet::of(0).model));
-        assert!(html.contains("grapevine cluster invite") && !html.contains("--peer"), "{html}");
-        assert!(invitation_help(&Fleet::of(1).model).is_none());
+        #[test]
+        fn unlinked_server_shows_its_peer_address() {
+            assert!(render(link_help(&Fleet::of(0).model)).contains("grapevine peer --peer 127.0.0.1:9000"));
+            assert!(link_help(&Fleet::of(1).model).is_none());
+        }
+
+        #[test]
+        fn unlinked_cluster_asks_for_an_invitation() {
+            let html = render(invitation_help(&Fleet::of(0).model));
+            assert!(html.contains("grapevine cluster invite") && !html.contains("--peer"), "{html}");
+            assert!(invitation_help(&Fleet::of(1).model).is_none());
+        }
     }
 }

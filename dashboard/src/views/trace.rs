@@ -80,30 +80,34 @@ mod tests {
     use crate::model::testing::Fleet;
     use crate::views::render;
 
-    #[test]
-    fn curves_rise_with_each_peer() {
-        let data = Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 };
-        let html = render(timeline(&data));
-        for expected in ["\"M0 100H152V50H513V0H1000\"", "\"M0 100H997V50H1000V100Z\"", "left:51%;\">10 ms</i>"] {
-            assert!(html.contains(expected), "{expected}: {html}");
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn curves_rise_with_each_peer() {
+            let data = Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 };
+            let html = render(timeline(&data));
+            for expected in ["\"M0 100H152V50H513V0H1000\"", "\"M0 100H997V50H1000V100Z\"", "left:51%;\">10 ms</i>"] {
+                assert!(html.contains(expected), "{expected}: {html}");
+            }
         }
-    }
 
-    #[test]
-    fn empty_timeline_has_a_flat_curve() {
-        assert!(render(timeline(&Timeline::default())).contains("d=\"M0 100H1000\""));
-    }
+        #[test]
+        fn empty_timeline_has_a_flat_curve() {
+            assert!(render(timeline(&Timeline::default())).contains("d=\"M0 100H1000\""));
+        }
 
-    #[test]
-    fn tick_requires_a_complete_rollout_even_if_all_content_arrived() {
-        let mut fleet = Fleet::of(1);
-        fleet.upload("f");
-        for (state, expected) in [(Fetching, "open"), (Failed, "alarm"), (Done, "complete")] {
-            fleet.set_rollout(&[state]);
-            fleet.deliver(1);
-            let html = render(summary(&fleet.model, &fleet.file, "f", true));
-            assert!(html.contains(&format!("data-state=\"{expected}\"")), "{html}");
-            assert_eq!(html.contains('✓'), state == Done);
+        #[test]
+        fn tick_requires_a_complete_rollout_even_if_all_content_arrived() {
+            let mut fleet = Fleet::of(1);
+            fleet.upload("f");
+            for (state, expected) in [(Fetching, "open"), (Failed, "alarm"), (Done, "complete")] {
+                fleet.set_rollout(&[state]);
+                fleet.deliver(1);
+                let html = render(summary(&fleet.model, &fleet.file, "f", true));
+                assert!(html.contains(&format!("data-state=\"{expected}\"")), "{html}");
+                assert_eq!(html.contains('✓'), state == Done);
+            }
         }
     }
 }

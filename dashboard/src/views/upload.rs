@@ -91,40 +91,44 @@ mod tests {
     use crate::model::trace::Arrival;
     use crate::views::render;
 
-    #[test]
-    fn local_success_is_not_a_complete_rollout() {
-        let held = Some(Arrival { peers: 1, members: 1, after_ms: Some(7) });
-        let trace = Trace { stored: Step::Done { after_ms: None }, arrival: held, held, ..Trace::default() };
-        let complete = RolloutCounts { expected: 9, done: 9, ..RolloutCounts::default() };
-        for (trace, counts, expected) in [
-            (trace, Some(RolloutCounts { done: 1, offline: 8, ..complete }), "1 of 9 machines done, 8 offline"),
-            (trace, None, "delivery status unknown"),
-            (Trace { successor: Some(Version(2)), ..trace }, Some(complete), "superseded by v2"),
-        ] {
-            let html = render(rollout(&trace, counts));
-            assert!(html.contains(expected) && !html.contains('✓'), "{html}");
-        }
-        let html = render(rollout(&trace, Some(complete)));
-        assert!(html.contains('✓') && !html.contains("7 ms"), "{html}");
-    }
+    mod slow {
+        use super::*;
 
-    #[test]
-    fn steps_show_their_state() {
-        let published = Step::Done { after_ms: Some(2) };
-        let arrival = Some(Arrival { peers: 3, members: 4, after_ms: Some(7) });
-        let trace = Trace { stored: Step::Done { after_ms: None }, published, arrival, ..Trace::default() };
-        let html = render(steps(&trace));
-        for expected in [
-            "</span>Stored<span class=\"hidden\"> (done)",
-            "</span>Broker +2 ms<",
-            "?</span>Entry peer<span class=\"hidden\"> (unknown)",
-            "\"part\" class=\"result\"",
-            "3 of 4 peers, 7 ms after",
-        ] {
-            assert!(html.contains(expected), "{expected}: {html}");
+        #[test]
+        fn local_success_is_not_a_complete_rollout() {
+            let held = Some(Arrival { peers: 1, members: 1, after_ms: Some(7) });
+            let trace = Trace { stored: Step::Done { after_ms: None }, arrival: held, held, ..Trace::default() };
+            let complete = RolloutCounts { expected: 9, done: 9, ..RolloutCounts::default() };
+            for (trace, counts, expected) in [
+                (trace, Some(RolloutCounts { done: 1, offline: 8, ..complete }), "1 of 9 machines done, 8 offline"),
+                (trace, None, "delivery status unknown"),
+                (Trace { successor: Some(Version(2)), ..trace }, Some(complete), "superseded by v2"),
+            ] {
+                let html = render(rollout(&trace, counts));
+                assert!(html.contains(expected) && !html.contains('✓'), "{html}");
+            }
+            let html = render(rollout(&trace, Some(complete)));
+            assert!(html.contains('✓') && !html.contains("7 ms"), "{html}");
         }
-        let arrival = Some(Arrival { peers: 4, members: 4, after_ms: Some(7) });
-        let html = render(steps(&Trace { arrival, held: arrival, ..trace }));
-        assert!(html.contains("4 of 4 peers, 7 ms after") && !html.contains("Broker"), "{html}");
+
+        #[test]
+        fn steps_show_their_state() {
+            let published = Step::Done { after_ms: Some(2) };
+            let arrival = Some(Arrival { peers: 3, members: 4, after_ms: Some(7) });
+            let trace = Trace { stored: Step::Done { after_ms: None }, published, arrival, ..Trace::default() };
+            let html = render(steps(&trace));
+            for expected in [
+                "</span>Stored<span class=\"hidden\"> (done)",
+                "</span>Broker +2 ms<",
+                "?</span>Entry peer<span class=\"hidden\"> (unknown)",
+                "\"part\" class=\"result\"",
+                "3 of 4 peers, 7 ms after",
+            ] {
+                assert!(html.contains(expected), "{expected}: {html}");
+            }
+            let arrival = Some(Arrival { peers: 4, members: 4, after_ms: Some(7) });
+            let html = render(steps(&Trace { arrival, held: arrival, ..trace }));
+            assert!(html.contains("4 of 4 peers, 7 ms after") && !html.contains("Broker"), "{html}");
+        }
     }
 }

@@ -56,40 +56,6 @@ fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
 }
 
 #[tokio::test]
-async fn every_route_enforces_documented_roles() {
-    let app = App::start().await;
-    let mut tokens = UserRole::ALL.map(|role| (role, add_user_with_token(&app.dir, &role.to_string(), role)));
-    // The admin goes last because its requests change state.
-    tokens.rotate_left(1);
-    let description: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
-    let mut tried = 0;
-    for (path, methods) in description["paths"].as_object().unwrap() {
-        for method in methods.as_object().unwrap().keys() {
-            // Fill the path parameters with IDs that do not exist.
-            let real = path.replace(['{', '}'], "0");
-            let call = || app.request(method.to_uppercase().parse().unwrap(), &real);
-            let response = call().send().await.unwrap();
-            assert_eq!(
-                response.status() == StatusCode::UNAUTHORIZED,
-                path != "/health",
-                "{method} {path} without a token"
-            );
-            for (role, token) in &tokens {
-                let status = call().bearer_auth(token).send().await.unwrap().status();
-                assert!(status != StatusCode::UNAUTHORIZED, "{method} {path} by a {role}");
-                assert_eq!(
-                    status != StatusCode::FORBIDDEN,
-                    is_allowed(*role, method, path),
-                    "{method} {path} by a {role}: {status}"
-                );
-                tried += 1;
-            }
-        }
-    }
-    assert!(tried > 100, "too few routes found in the OpenAPI document");
-}
-
-#[tokio::test]
 async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
     let app = App::start().await;
     // Once accounts exist, `X-User-Id` alone is not trusted.
@@ -220,123 +186,6 @@ async fn user_header_is_accepted_only_from_trusted_proxies() {
     assert_problem(ask(&other, "ann").await, 400, "bad-request").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stream_hides_other_users_files_and_closes_on_revocation() {
-    let app = App::start().await;
-    let before = app.upload("alice", "before", "x").await;
-    let [alice, bob] = ["alice", "bob"].map(|name| add_user_with_token(&app.dir, name, UserRole::User));
-    let mut request = format!("ws://{}/ws", app.address).into_client_request().unwrap();
-    request.headers_mut().insert("cookie", format!("other=1; grapevine={bob}").parse().unwrap());
-    let (mut socket, _) = connect_async(request).await.unwrap();
-    let upload = async |token: &str| -> Value {
-        let body = form("uploaded", "after", "xy");
-        app.request(Method::POST, "/files")
-            .bearer_auth(token)
-            .multipart(body)
-            .send()
-            .await
-            .unwrap()
-            .json()
-            .await
-            .unwrap()
-    };
-    let (alices, bobs) = (upload(&alice).await, upload(&bob).await);
-    let (mut received, mut last) = (String::new(), None);
-    while !received.contains(bobs["id"].as_str().unwrap()) {
-        let message = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
-        let Message::Text(text) = message else { continue };
-        received.push_str(&text);
-        // Filtering leaves no gaps in the sequence numbers.
-        match serde_json::from_str(&text).unwrap() {
-            StreamFrame::Snapshot { overview, .. } => last = Some(overview.seq),
-            StreamFrame::Batch { entries } => {
-                for entry in entries {
-                    assert_eq!(last.replace(entry.seq), Some(entry.seq - 1));
-                }
-            }
-            StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => {}
-        }
-    }
-    for hidden in [before.id.as_str(), alices["id"].as_str().unwrap()] {
-        assert!(!received.contains(hidden), "{received}");
-        let events =
-            app.request(Method::GET, &format!("/events?file={hidden}")).bearer_auth(&bob).send().await.unwrap();
-        assert_eq!(events.json::<Value>().await.unwrap(), serde_json::json!([]));
-    }
-
-    // A user is notified when a shared file is deleted.
-    let shared = alices["id"].as_str().unwrap();
-    let share = serde_json::json!({ "target_user_id": "bob" });
-    let path = format!("/shares/{shared}");
-    assert!(
-        app.request(Method::POST, &path).bearer_auth(&alice).json(&share).send().await.unwrap().status().is_success()
-    );
-    let wait_for_frame = async |socket: &mut WebSocketStream<MaybeTlsStream<TcpStream>>, word: &str| {
-        let is_match = |message| matches!(message, Message::Text(text) if text.contains(shared) && text.contains(word));
-        let received = async { while !is_match(socket.next().await.unwrap().unwrap()) {} };
-        timeout(TIMEOUT, received).await.unwrap();
-    };
-    // Sharing triggers a new snapshot with the file's history.
-    wait_for_frame(&mut socket, "snapshot").await;
-    let path = format!("/files/{shared}");
-    let delete = app.request(Method::DELETE, &path).header("if-match", "*").bearer_auth(&alice);
-    assert!(delete.send().await.unwrap().status().is_success());
-    wait_for_frame(&mut socket, "deleted").await;
-    // The propagation of the deletion is visible too.
-    let (file, version, owner) = (shared.parse().unwrap(), Version(2), None);
-    app.state.hub.emit(Event::FilePublished { file, version, owner });
-    wait_for_frame(&mut socket, "file_published").await;
-
-    revoke_token(&app.dir, bob.split('_').nth(1).unwrap()).unwrap();
-    let end = async {
-        loop {
-            if let Some(Ok(Message::Close(Some(frame)))) = socket.next().await {
-                return frame.reason.to_string();
-            }
-        }
-    };
-    assert!(timeout(TIMEOUT, end).await.unwrap().contains("is no longer valid"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn browser_signs_in_with_a_token() {
-    let app = App::start().await;
-    let token = add_user_with_token(&app.dir, "bob", UserRole::User);
-    let browser = Browser::open(&app.url("/ui/")).await;
-    let enter = async |token: &str| {
-        browser.find("input").await.send_keys(token).await.unwrap();
-        browser.click("button").await;
-    };
-    enter("gvt_0_0").await;
-    browser.wait_until("return document.body.innerText.includes(`token is invalid`)").await;
-    assert!(
-        std::fs::read_to_string(app.dir.join("audit.log")).unwrap().contains("\"/signin\""),
-        "the failed sign-in was not audited"
-    );
-    enter(&token).await;
-    browser.wait_until("return location.pathname == '/ui/' && localStorage.getItem('grapevine.user') == 'bob'").await;
-    browser.wait_until("return document.body.innerText.includes('Connected')").await;
-    // Without access to `/recording`, the timeline shows the events this tab received.
-    let (song, name) = file("song", b"la la");
-    browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.open_view("time").await;
-    browser.wait_for_text("event-row", &format!("{name} uploaded as v1")).await;
-    browser.wait_for_attribute("[data-testid='live']", "aria-current", "true").await;
-    // The curl examples include the token header.
-    browser.wait_until("return document.body.textContent.includes('Authorization: Bearer $GRAPEVINE_TOKEN')").await;
-    assert_eq!(browser.eval("return document.cookie").await.unwrap(), "", "scripts can read the token");
-    browser.click("a[href='../signout']").await;
-    browser.wait_until("return location.pathname == '/signin'").await;
-    browser.eval("setTimeout(() => location.href = '/ui/')").await.unwrap();
-    browser.wait_until("return location.pathname == '/signin' && document.readyState == 'complete'").await;
-
-    // A revoked token redirects to sign-in instead of reporting an outage.
-    enter(&token).await;
-    browser.wait_until("return location.pathname == '/ui/' && document.body.innerText.includes('Connected')").await;
-    revoke_token(&app.dir, token.split('_').nth(1).unwrap()).unwrap();
-    browser.wait_until("return location.pathname == '/signin'").await;
-}
-
 #[test]
 fn cli_manages_accounts_and_public_bind_requires_them() {
     let dir = tempfile::tempdir().unwrap();
@@ -369,4 +218,154 @@ fn cli_manages_accounts_and_public_bind_requires_them() {
     std::fs::write(dir.path().join(FILE), "nonsense").unwrap();
     let (code, output) = run("serve --port 0");
     assert!(code == 2 && output.contains("users.json is corrupt"), "{output}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_route_enforces_documented_roles() {
+        let app = App::start().await;
+        let mut tokens = UserRole::ALL.map(|role| (role, add_user_with_token(&app.dir, &role.to_string(), role)));
+        // The admin goes last because its requests change state.
+        tokens.rotate_left(1);
+        let description: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+        let mut tried = 0;
+        for (path, methods) in description["paths"].as_object().unwrap() {
+            for method in methods.as_object().unwrap().keys() {
+                // Fill the path parameters with IDs that do not exist.
+                let real = path.replace(['{', '}'], "0");
+                let call = || app.request(method.to_uppercase().parse().unwrap(), &real);
+                let response = call().send().await.unwrap();
+                assert_eq!(
+                    response.status() == StatusCode::UNAUTHORIZED,
+                    path != "/health",
+                    "{method} {path} without a token"
+                );
+                for (role, token) in &tokens {
+                    let status = call().bearer_auth(token).send().await.unwrap().status();
+                    assert!(status != StatusCode::UNAUTHORIZED, "{method} {path} by a {role}");
+                    assert_eq!(
+                        status != StatusCode::FORBIDDEN,
+                        is_allowed(*role, method, path),
+                        "{method} {path} by a {role}: {status}"
+                    );
+                    tried += 1;
+                }
+            }
+        }
+        assert!(tried > 100, "too few routes found in the OpenAPI document");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn stream_hides_other_users_files_and_closes_on_revocation() {
+        let app = App::start().await;
+        let before = app.upload("alice", "before", "x").await;
+        let [alice, bob] = ["alice", "bob"].map(|name| add_user_with_token(&app.dir, name, UserRole::User));
+        let mut request = format!("ws://{}/ws", app.address).into_client_request().unwrap();
+        request.headers_mut().insert("cookie", format!("other=1; grapevine={bob}").parse().unwrap());
+        let (mut socket, _) = connect_async(request).await.unwrap();
+        let upload = async |token: &str| -> Value {
+            let body = form("uploaded", "after", "xy");
+            let request = app.request(Method::POST, "/files").bearer_auth(token).multipart(body);
+            request.send().await.unwrap().json().await.unwrap()
+        };
+        let (alices, bobs) = (upload(&alice).await, upload(&bob).await);
+        let (mut received, mut last) = (String::new(), None);
+        while !received.contains(bobs["id"].as_str().unwrap()) {
+            let message = timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap();
+            let Message::Text(text) = message else { continue };
+            received.push_str(&text);
+            // Filtering leaves no gaps in the sequence numbers.
+            match serde_json::from_str(&text).unwrap() {
+                StreamFrame::Snapshot { overview, .. } => last = Some(overview.seq),
+                StreamFrame::Batch { entries } => {
+                    for entry in entries {
+                        assert_eq!(last.replace(entry.seq), Some(entry.seq - 1));
+                    }
+                }
+                StreamFrame::Kept(_) | StreamFrame::Heartbeat { .. } => {}
+            }
+        }
+        for hidden in [before.id.as_str(), alices["id"].as_str().unwrap()] {
+            assert!(!received.contains(hidden), "{received}");
+            let events =
+                app.request(Method::GET, &format!("/events?file={hidden}")).bearer_auth(&bob).send().await.unwrap();
+            assert_eq!(events.json::<Value>().await.unwrap(), serde_json::json!([]));
+        }
+
+        // A user is notified when a shared file is deleted.
+        let shared = alices["id"].as_str().unwrap();
+        let share = serde_json::json!({ "target_user_id": "bob" });
+        let path = format!("/shares/{shared}");
+        let sharing = app.request(Method::POST, &path).bearer_auth(&alice).json(&share);
+        assert!(sharing.send().await.unwrap().status().is_success());
+        let wait_for_frame = async |socket: &mut WebSocketStream<MaybeTlsStream<TcpStream>>, word: &str| {
+            let is_match =
+                |message| matches!(message, Message::Text(text) if text.contains(shared) && text.contains(word));
+            let received = async { while !is_match(socket.next().await.unwrap().unwrap()) {} };
+            timeout(TIMEOUT, received).await.unwrap();
+        };
+        // Sharing triggers a new snapshot with the file's history.
+        wait_for_frame(&mut socket, "snapshot").await;
+        let path = format!("/files/{shared}");
+        let delete = app.request(Method::DELETE, &path).header("if-match", "*").bearer_auth(&alice);
+        assert!(delete.send().await.unwrap().status().is_success());
+        wait_for_frame(&mut socket, "deleted").await;
+        // The propagation of the deletion is visible too.
+        let (file, version, owner) = (shared.parse().unwrap(), Version(2), None);
+        app.state.hub.emit(Event::FilePublished { file, version, owner });
+        wait_for_frame(&mut socket, "file_published").await;
+
+        revoke_token(&app.dir, bob.split('_').nth(1).unwrap()).unwrap();
+        let end = async {
+            loop {
+                if let Some(Ok(Message::Close(Some(frame)))) = socket.next().await {
+                    return frame.reason.to_string();
+                }
+            }
+        };
+        assert!(timeout(TIMEOUT, end).await.unwrap().contains("is no longer valid"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn browser_signs_in_with_a_token() {
+        let app = App::start().await;
+        let token = add_user_with_token(&app.dir, "bob", UserRole::User);
+        let browser = Browser::open(&app.url("/ui/")).await;
+        let enter = async |token: &str| {
+            browser.find("input").await.send_keys(token).await.unwrap();
+            browser.click("button").await;
+        };
+        enter("gvt_0_0").await;
+        browser.wait_until("return document.body.innerText.includes(`token is invalid`)").await;
+        assert!(
+            std::fs::read_to_string(app.dir.join("audit.log")).unwrap().contains("\"/signin\""),
+            "the failed sign-in was not audited"
+        );
+        enter(&token).await;
+        browser
+            .wait_until("return location.pathname == '/ui/' && localStorage.getItem('grapevine.user') == 'bob'")
+            .await;
+        browser.wait_until("return document.body.innerText.includes('Connected')").await;
+        // Without access to `/recording`, the timeline shows the events this tab received.
+        let (song, name) = file("song", b"la la");
+        browser.select_file("[data-testid='upload-input']", song.path()).await;
+        browser.open_view("time").await;
+        browser.wait_for_text("event-row", &format!("{name} uploaded as v1")).await;
+        browser.wait_for_attribute("[data-testid='live']", "aria-current", "true").await;
+        // The curl examples include the token header.
+        browser.wait_until("return document.body.textContent.includes('Authorization: Bearer $GRAPEVINE_TOKEN')").await;
+        assert_eq!(browser.eval("return document.cookie").await.unwrap(), "", "scripts can read the token");
+        browser.click("a[href='../signout']").await;
+        browser.wait_until("return location.pathname == '/signin'").await;
+        browser.eval("setTimeout(() => location.href = '/ui/')").await.unwrap();
+        browser.wait_until("return location.pathname == '/signin' && document.readyState == 'complete'").await;
+
+        // A revoked token redirects to sign-in instead of reporting an outage.
+        enter(&token).await;
+        browser.wait_until("return location.pathname == '/ui/' && document.body.innerText.includes('Connected')").await;
+        revoke_token(&app.dir, token.split('_').nth(1).unwrap()).unwrap();
+        browser.wait_until("return location.pathname == '/signin'").await;
+    }
 }

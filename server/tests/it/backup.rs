@@ -50,51 +50,6 @@ fn kill_at(workspace: &Workspace, args: &str, syscalls: &str, nth: u32) {
     assert_eq!(output.status.code(), None, "`{args}` was not killed at {syscalls}: {output:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn backups_verify_while_versions_are_replaced_and_pruned() {
-    let fleet = Fleet::cluster(1, &["--keep-versions", "1"]);
-    let (workspace, args, is_done) = (Workspace::new(&fleet), backup_of(&fleet), AtomicBool::new(false));
-    let churn = async |name: &str| {
-        let mut file = fleet.upload(name, name.as_bytes()).await;
-        while !is_done.load(Ordering::Relaxed) {
-            file = fleet.replace(&file, format!("{name} {}", file.version).as_bytes()).await;
-        }
-    };
-    let backups = async {
-        let runs = tokio::task::spawn_blocking(move || {
-            for _ in 0..8 {
-                workspace.run(&args);
-                workspace.run("backup --verify b");
-            }
-            workspace
-        });
-        let finished = runs.await;
-        is_done.store(true, Ordering::Relaxed);
-        finished.unwrap()
-    };
-    let ((), (), (), workspace) = tokio::join!(churn("a"), churn("b"), churn("c"), backups);
-    assert_eq!(manifest(&workspace).blobs.len(), 3);
-    assert_eq!(tree(&workspace.path("b/contents")).len(), 3, "blobs of earlier runs remain");
-}
-
-#[tokio::test]
-async fn deletions_wait_for_the_end_of_a_backup() {
-    let mut fleet = Fleet::cluster(0, &[]);
-    let (deleted, returning) = (fleet.upload("a", b"a").await, fleet.upload("b", b"b").await);
-    let backup = BlobStore::at(fleet.server.dir().join("contents")).postpone_deletions().unwrap();
-    delete(&fleet, &deleted).await;
-    delete(&fleet, &returning).await;
-    fleet.upload("again", b"b").await;
-    assert!(blob(fleet.server.dir(), &deleted).exists());
-    fleet.server.kill();
-    fleet.server.restart();
-    assert!(blob(fleet.server.dir(), &deleted).exists());
-    drop(backup);
-    eventually("the blob is deleted", async || !blob(fleet.server.dir(), &deleted).exists()).await;
-    fleet.upload("later", b"c").await;
-    assert!(blob(fleet.server.dir(), &returning).exists() && !fleet.server.dir().join("contents/lost").exists());
-}
-
 #[tokio::test]
 async fn repeated_backup_copies_only_new_blobs_and_stays_private() {
     let mut fleet = Fleet::cluster(1, &[]);
@@ -116,66 +71,6 @@ async fn repeated_backup_copies_only_new_blobs_and_stays_private() {
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o077, 0, "{}", path.display());
     }
     assert!(!workspace.path("b/state-1").exists());
-}
-
-#[tokio::test]
-async fn killed_backup_never_verifies_and_leaves_the_previous_one_intact() {
-    let fleet = Fleet::cluster(0, &[]);
-    let (workspace, args) = (Workspace::new(&fleet), backup_of(&fleet));
-    let old = fleet.upload("old", b"old").await;
-    // In a database's copy, before the data is durable, and before the manifest is replaced.
-    let points = [("pwrite64", 3), ("syncfs,fsync", 1), ("/^rename", 1)];
-    for (syscalls, nth) in points {
-        kill_at(&workspace, &args, syscalls, nth);
-        workspace.refuses("backup --verify b", "holds no complete backup");
-        workspace.refuses("restore b --data-dir new", "holds no complete backup");
-    }
-    workspace.run(&args);
-    let previous = manifest(&workspace);
-
-    delete(&fleet, &old).await;
-    let new = fleet.upload("new", b"new").await;
-    for (syscalls, nth) in points {
-        kill_at(&workspace, &args, syscalls, nth);
-        workspace.run("backup --verify b");
-        assert_eq!(manifest(&workspace), previous);
-    }
-    // A power failure can leave an unlisted blob with the right size and the wrong content.
-    fs::write(blob(&workspace.path("b"), &new), b"\0\0\0").unwrap();
-    assert!(workspace.run(&args).contains("1 blob (3 B); copied 1 new blob."));
-    workspace.run("backup --verify b");
-}
-
-#[tokio::test]
-async fn damage_is_reported_file_by_file() {
-    let fleet = Fleet::cluster(1, &[]);
-    let (workspace, mut blobs) = (Workspace::new(&fleet), Vec::new());
-    for name in ["flipped", "truncated", "removed", "intact"] {
-        blobs.push(blob(Path::new("b"), &fleet.upload(name, name.as_bytes()).await));
-    }
-    workspace.run(&backup_of(&fleet));
-    let names: Vec<&str> = blobs.iter().map(|path| path.to_str().unwrap()).collect();
-    workspace.write(names[0], "FLIPPED");
-    workspace.write(names[1], "t");
-    fs::remove_file(workspace.path(names[2])).unwrap();
-    workspace.write("b/state-1/peers/1/identity.key", "");
-
-    let report = workspace.expect(1, "backup --verify b");
-    for (name, problem) in names.iter().zip(["does not match its checksum", "has 1 bytes instead of 9", "missing"]) {
-        assert!(report.stdout.contains(&format!("{name}: {problem}\n")), "{}", report.stdout);
-    }
-    assert!(report.stdout.lines().count() == 4 && report.stderr.contains("4 damaged files"), "{}", report.stdout);
-
-    let refused = workspace.expect(2, "restore b --data-dir new");
-    assert!(refused.stdout == report.stdout && refused.stderr.contains("--skip-damaged"), "{}", refused.stderr);
-    assert_eq!(tree(&workspace.path("new")), [workspace.path("new/lock")]);
-    assert!(workspace.run("restore b --data-dir new --skip-damaged").contains("Skipped 4 damaged files."));
-    assert_eq!(tree(&workspace.path("new/contents")).len(), 1);
-
-    // The documented repair.
-    fs::remove_file(workspace.path(names[0])).unwrap();
-    assert!(workspace.run(&backup_of(&fleet)).contains("copied 3 new blobs"));
-    workspace.run("backup --verify b");
 }
 
 #[tokio::test]
@@ -229,49 +124,159 @@ async fn links_in_a_backup_are_replaced_instead_of_followed() {
     workspace.refuses(&backup_of(&fleet), "contains other files");
 }
 
-#[tokio::test]
-async fn unsuitable_directories_are_refused_and_unchanged() {
-    let (fleet, other) = (Fleet::cluster(0, &[]), Fleet::open(0, &[]));
-    let (workspace, data, peer) = (Workspace::new(&fleet), fleet.server.dir().display(), fleet.peer("web", &[]));
-    workspace.run(&backup_of(&fleet));
-    for name in ["notes.txt", "backup.lock", "backup.json", "state-2024/taxes"] {
-        workspace.write(&format!("home/{name}"), "mine");
-    }
-    let before = (manifest(&workspace), tree(&workspace.path("")).len());
-    for (args, reason) in [
-        (format!("backup home --data-dir {data}"), "contains other files"),
-        (format!("backup home/notes.txt --data-dir {data}"), "home/notes.txt is a file"),
-        ("fsck --data-dir b".to_owned(), "backup --verify"),
-        (format!("backup {data}/b --data-dir {data}"), "must not contain each other"),
-        (format!("backup x --data-dir {}", peer.dir().display()), "is not a server's data directory"),
-        ("backup x --data-dir missing".to_owned(), "is not a server's data directory"),
-        (backup_of(&other), "backup of another server"),
-        ("backup --verify missing".to_owned(), "cannot use missing as a directory"),
-        ("backup --verify home".to_owned(), "is damaged"),
-        ("restore b --data-dir /proc/new".to_owned(), "cannot use /proc/new as a directory"),
-        ("restore b --data-dir home".to_owned(), "never overwrites"),
-        (format!("restore b --data-dir {data}"), "never overwrites"),
-        ("restore b --data-dir b/new".to_owned(), "must not contain each other"),
-    ] {
-        workspace.refuses(&args, reason);
-    }
-    let lock = fs::File::open(workspace.path("b/.grapevine-backup")).unwrap();
-    lock.lock().unwrap();
-    workspace.refuses(&backup_of(&fleet), "another backup, verification or restore is using b");
-    workspace.refuses("backup --verify b", "another backup");
-    lock.unlock().unwrap();
-    assert_eq!((manifest(&workspace), tree(&workspace.path("")).len()), before);
+mod slow {
+    use super::*;
 
-    let json = workspace.read("b/backup.json");
-    for (from, to, reason) in [
-        ("\"format\": 1", "\"format\": 3", "needs a newer release"),
-        ("\"cluster/member.json\"", "\"../escaped\"", "outside the data directory"),
-        ("\"cluster/member.json\"", "\"/escaped\"", "outside the data directory"),
-        ("\"identity.key\"", "\"other\"", "does not list identity.key"),
-        ("}", "", "is damaged"),
-    ] {
-        workspace.write("b/backup.json", json.replace(from, to));
-        workspace.refuses("restore b --data-dir new", reason);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn backups_verify_while_versions_are_replaced_and_pruned() {
+        let fleet = Fleet::cluster(1, &["--keep-versions", "1"]);
+        let (workspace, args, is_done) = (Workspace::new(&fleet), backup_of(&fleet), AtomicBool::new(false));
+        let churn = async |name: &str| {
+            let mut file = fleet.upload(name, name.as_bytes()).await;
+            while !is_done.load(Ordering::Relaxed) {
+                file = fleet.replace(&file, format!("{name} {}", file.version).as_bytes()).await;
+            }
+        };
+        let backups = async {
+            let runs = tokio::task::spawn_blocking(move || {
+                for _ in 0..8 {
+                    workspace.run(&args);
+                    workspace.run("backup --verify b");
+                }
+                workspace
+            });
+            let finished = runs.await;
+            is_done.store(true, Ordering::Relaxed);
+            finished.unwrap()
+        };
+        let ((), (), (), workspace) = tokio::join!(churn("a"), churn("b"), churn("c"), backups);
+        assert_eq!(manifest(&workspace).blobs.len(), 3);
+        assert_eq!(tree(&workspace.path("b/contents")).len(), 3, "blobs of earlier runs remain");
     }
-    assert!(!workspace.path("new").exists());
+
+    #[tokio::test]
+    async fn deletions_wait_for_the_end_of_a_backup() {
+        let mut fleet = Fleet::cluster(0, &[]);
+        let (deleted, returning) = (fleet.upload("a", b"a").await, fleet.upload("b", b"b").await);
+        let backup = BlobStore::at(fleet.server.dir().join("contents")).postpone_deletions().unwrap();
+        delete(&fleet, &deleted).await;
+        delete(&fleet, &returning).await;
+        fleet.upload("again", b"b").await;
+        assert!(blob(fleet.server.dir(), &deleted).exists());
+        fleet.server.kill();
+        fleet.server.restart();
+        assert!(blob(fleet.server.dir(), &deleted).exists());
+        drop(backup);
+        eventually("the blob is deleted", async || !blob(fleet.server.dir(), &deleted).exists()).await;
+        fleet.upload("later", b"c").await;
+        assert!(blob(fleet.server.dir(), &returning).exists() && !fleet.server.dir().join("contents/lost").exists());
+    }
+
+    #[tokio::test]
+    async fn killed_backup_never_verifies_and_leaves_the_previous_one_intact() {
+        let fleet = Fleet::cluster(0, &[]);
+        let (workspace, args) = (Workspace::new(&fleet), backup_of(&fleet));
+        let old = fleet.upload("old", b"old").await;
+        // In a database's copy, before the data is durable, and before the manifest is replaced.
+        let points = [("pwrite64", 3), ("syncfs,fsync", 1), ("/^rename", 1)];
+        for (syscalls, nth) in points {
+            kill_at(&workspace, &args, syscalls, nth);
+            workspace.refuses("backup --verify b", "holds no complete backup");
+            workspace.refuses("restore b --data-dir new", "holds no complete backup");
+        }
+        workspace.run(&args);
+        let previous = manifest(&workspace);
+
+        delete(&fleet, &old).await;
+        let new = fleet.upload("new", b"new").await;
+        for (syscalls, nth) in points {
+            kill_at(&workspace, &args, syscalls, nth);
+            workspace.run("backup --verify b");
+            assert_eq!(manifest(&workspace), previous);
+        }
+        // A power failure can leave an unlisted blob with the right size and the wrong content.
+        fs::write(blob(&workspace.path("b"), &new), b"\0\0\0").unwrap();
+        assert!(workspace.run(&args).contains("1 blob (3 B); copied 1 new blob."));
+        workspace.run("backup --verify b");
+    }
+
+    #[tokio::test]
+    async fn damage_is_reported_file_by_file() {
+        let fleet = Fleet::cluster(1, &[]);
+        let (workspace, mut blobs) = (Workspace::new(&fleet), Vec::new());
+        for name in ["flipped", "truncated", "removed", "intact"] {
+            blobs.push(blob(Path::new("b"), &fleet.upload(name, name.as_bytes()).await));
+        }
+        workspace.run(&backup_of(&fleet));
+        let names: Vec<&str> = blobs.iter().map(|path| path.to_str().unwrap()).collect();
+        workspace.write(names[0], "FLIPPED");
+        workspace.write(names[1], "t");
+        fs::remove_file(workspace.path(names[2])).unwrap();
+        workspace.write("b/state-1/peers/1/identity.key", "");
+
+        let report = workspace.expect(1, "backup --verify b");
+        for (name, problem) in names.iter().zip(["does not match its checksum", "has 1 bytes instead of 9", "missing"])
+        {
+            assert!(report.stdout.contains(&format!("{name}: {problem}\n")), "{}", report.stdout);
+        }
+        assert!(report.stdout.lines().count() == 4 && report.stderr.contains("4 damaged files"), "{}", report.stdout);
+
+        let refused = workspace.expect(2, "restore b --data-dir new");
+        assert!(refused.stdout == report.stdout && refused.stderr.contains("--skip-damaged"), "{}", refused.stderr);
+        assert_eq!(tree(&workspace.path("new")), [workspace.path("new/lock")]);
+        assert!(workspace.run("restore b --data-dir new --skip-damaged").contains("Skipped 4 damaged files."));
+        assert_eq!(tree(&workspace.path("new/contents")).len(), 1);
+
+        // The documented repair.
+        fs::remove_file(workspace.path(names[0])).unwrap();
+        assert!(workspace.run(&backup_of(&fleet)).contains("copied 3 new blobs"));
+        workspace.run("backup --verify b");
+    }
+
+    #[tokio::test]
+    async fn unsuitable_directories_are_refused_and_unchanged() {
+        let (fleet, other) = (Fleet::cluster(0, &[]), Fleet::open(0, &[]));
+        let (workspace, data, peer) = (Workspace::new(&fleet), fleet.server.dir().display(), fleet.peer("web", &[]));
+        workspace.run(&backup_of(&fleet));
+        for name in ["notes.txt", "backup.lock", "backup.json", "state-2024/taxes"] {
+            workspace.write(&format!("home/{name}"), "mine");
+        }
+        let before = (manifest(&workspace), tree(&workspace.path("")).len());
+        for (args, reason) in [
+            (format!("backup home --data-dir {data}"), "contains other files"),
+            (format!("backup home/notes.txt --data-dir {data}"), "home/notes.txt is a file"),
+            ("fsck --data-dir b".to_owned(), "backup --verify"),
+            (format!("backup {data}/b --data-dir {data}"), "must not contain each other"),
+            (format!("backup x --data-dir {}", peer.dir().display()), "is not a server's data directory"),
+            ("backup x --data-dir missing".to_owned(), "is not a server's data directory"),
+            (backup_of(&other), "backup of another server"),
+            ("backup --verify missing".to_owned(), "cannot use missing as a directory"),
+            ("backup --verify home".to_owned(), "is damaged"),
+            ("restore b --data-dir /proc/new".to_owned(), "cannot use /proc/new as a directory"),
+            ("restore b --data-dir home".to_owned(), "never overwrites"),
+            (format!("restore b --data-dir {data}"), "never overwrites"),
+            ("restore b --data-dir b/new".to_owned(), "must not contain each other"),
+        ] {
+            workspace.refuses(&args, reason);
+        }
+        let lock = fs::File::open(workspace.path("b/.grapevine-backup")).unwrap();
+        lock.lock().unwrap();
+        workspace.refuses(&backup_of(&fleet), "another backup, verification or restore is using b");
+        workspace.refuses("backup --verify b", "another backup");
+        lock.unlock().unwrap();
+        assert_eq!((manifest(&workspace), tree(&workspace.path("")).len()), before);
+
+        let json = workspace.read("b/backup.json");
+        for (from, to, reason) in [
+            ("\"format\": 1", "\"format\": 3", "needs a newer release"),
+            ("\"cluster/member.json\"", "\"../escaped\"", "outside the data directory"),
+            ("\"cluster/member.json\"", "\"/escaped\"", "outside the data directory"),
+            ("\"identity.key\"", "\"other\"", "does not list identity.key"),
+            ("}", "", "is damaged"),
+        ] {
+            workspace.write("b/backup.json", json.replace(from, to));
+            workspace.refuses("restore b --data-dir new", reason);
+        }
+        assert!(!workspace.path("new").exists());
+    }
 }

@@ -167,55 +167,6 @@ async fn deferred_change_is_retried_not_dead_lettered() {
     fixture.stop().await;
 }
 
-#[tokio::test]
-async fn deferred_changes_do_not_block_others() {
-    const PUT_OFF: usize = PREFETCH as usize + 6;
-    let full = MockEntryPeer::listen().await;
-    let mut fixture = BridgeFixture::start(&[&full]).await;
-    for number in 0..PUT_OFF {
-        fixture.send(Uuid::new_v4(), upload_event(&format!("new{number}"))).await;
-    }
-    fixture.send(Uuid::new_v4(), upload_event("known")).await;
-    let mut link = full.accept().await;
-    loop {
-        let (request, id) = link.next_submission().await;
-        if id == "known" {
-            link.send(&PeerMessage::Accepted { request }).await;
-            break;
-        }
-        link.send(&PeerMessage::Deferred { request, reason: "there are too many files".to_owned() }).await;
-    }
-    loop {
-        match fixture.settled().await {
-            Outcome::Taken => break,
-            // Deferred changes are dead-lettered to free capacity.
-            outcome => assert!(matches!(outcome, Outcome::Rejected(_)), "{outcome:?}"),
-        }
-    }
-    fixture.stop().await;
-}
-
-#[tokio::test]
-async fn submissions_on_a_dropped_link_move_to_the_remaining_one() {
-    let (slow, second) = (MockEntryPeer::listen().await, MockEntryPeer::listen().await);
-    let mut fixture = BridgeFixture::start(&[&slow, &second]).await;
-    fixture.send(Uuid::new_v4(), upload_event("f1")).await;
-    let mut held = slow.accept().await;
-    held.next_submission().await;
-    let mut link = second.accept().await;
-    let (request, _) = link.next_submission().await;
-    // Raise the measured latency so that `f2` is not yet overdue when the first link is dropped.
-    assert!(fixture.settles_within(Duration::from_millis(300)).await.is_none());
-    fixture.send(Uuid::new_v4(), upload_event("f2")).await;
-    assert_eq!(held.next_submission().await.1, "f2");
-    link.send(&PeerMessage::Accepted { request }).await;
-    assert_eq!((fixture.settled().await, link.accept_submission().await.as_str()), (Outcome::Taken, "f2"));
-    fixture.send(Uuid::new_v4(), upload_event("f3")).await;
-    assert_eq!((fixture.settled().await, link.accept_submission().await.as_str()), (Outcome::Taken, "f3"));
-    assert!(slow.listener.accept().now_or_never().is_none(), "the bridge redialled the slow peer");
-    fixture.stop().await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn bridge_without_entry_peer_logs_queue_depth() {
     const COUNT: usize = 100;
@@ -305,46 +256,6 @@ async fn duplicate_message_is_submitted_once() {
     fixture.send(Uuid::new_v4(), upload_event("f2")).await;
     assert_eq!(link.next_submission().await.1, "f2");
     fixture.stop().await;
-}
-
-#[tokio::test]
-async fn all_changes_survive_a_rabbitmq_crash() {
-    const COUNT: usize = 200;
-    let mut rabbit = Rabbit::start().await;
-    let entry = MockEntryPeer::listen().await;
-    let tasks = Tasks::default();
-    let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
-    tasks.spawn(bridge::run(rabbit.broker(), receiver, None, config(), tasks.token().clone()));
-    let mut publisher = rabbit.broker().publisher().await.unwrap();
-    let all: Vec<_> = (0..COUNT).map(|number| format!("f{number}")).collect();
-    let message =
-        |id: &String| Message { id: Uuid::new_v4(), routing_key: "file.uploaded".to_owned(), body: upload_event(id) };
-    publisher.send(all.iter().map(message).collect()).await.unwrap();
-    let outcomes = publisher.settled().await.unwrap();
-    assert!(outcomes.iter().all(|(_, outcome)| *outcome == Outcome::Taken), "{outcomes:?}");
-    let mut link = entry.accept().await;
-    let mut seen = std::collections::BTreeSet::new();
-    while seen.len() < COUNT / 4 {
-        seen.insert(link.accept_submission().await);
-    }
-    // The bridge keeps forwarding prefetched messages during the restart. It reconnects if this process responds too slowly.
-    let mut collecting = JoinSet::new();
-    collecting.spawn(async move {
-        while seen.len() < COUNT {
-            match link.try_receive().await {
-                Some(PeerMessage::Submit { request, update, .. }) => {
-                    seen.insert(update.file.to_string());
-                    drop(link.stream.write_all(&frame::encode(&PeerMessage::Accepted { request }).unwrap()).await);
-                }
-                Some(other) => panic!("not a submission: {other:?}"),
-                None => link = entry.accept_whenever().await,
-            }
-        }
-    });
-    rabbit.kill().await;
-    rabbit.restart().await;
-    timeout(2 * TIMEOUT, collecting.join_all()).await.expect("changes were lost");
-    tasks.shut_down(TIMEOUT).await;
 }
 
 pub(crate) fn upload_event(id: &str) -> Vec<u8> {
@@ -470,5 +381,101 @@ impl Link {
             PeerMessage::Submit { request, update, .. } => (request, update.file.to_string()),
             other => panic!("not a submission: {other:?}"),
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn deferred_changes_do_not_block_others() {
+        const PUT_OFF: usize = PREFETCH as usize + 6;
+        let full = MockEntryPeer::listen().await;
+        let mut fixture = BridgeFixture::start(&[&full]).await;
+        for number in 0..PUT_OFF {
+            fixture.send(Uuid::new_v4(), upload_event(&format!("new{number}"))).await;
+        }
+        fixture.send(Uuid::new_v4(), upload_event("known")).await;
+        let mut link = full.accept().await;
+        loop {
+            let (request, id) = link.next_submission().await;
+            if id == "known" {
+                link.send(&PeerMessage::Accepted { request }).await;
+                break;
+            }
+            link.send(&PeerMessage::Deferred { request, reason: "there are too many files".to_owned() }).await;
+        }
+        loop {
+            match fixture.settled().await {
+                Outcome::Taken => break,
+                // Deferred changes are dead-lettered to free capacity.
+                outcome => assert!(matches!(outcome, Outcome::Rejected(_)), "{outcome:?}"),
+            }
+        }
+        fixture.stop().await;
+    }
+
+    #[tokio::test]
+    async fn submissions_on_a_dropped_link_move_to_the_remaining_one() {
+        let (slow, second) = (MockEntryPeer::listen().await, MockEntryPeer::listen().await);
+        let mut fixture = BridgeFixture::start(&[&slow, &second]).await;
+        fixture.send(Uuid::new_v4(), upload_event("f1")).await;
+        let mut held = slow.accept().await;
+        held.next_submission().await;
+        let mut link = second.accept().await;
+        let (request, _) = link.next_submission().await;
+        // Raise the measured latency so that `f2` is not yet overdue when the first link is dropped.
+        assert!(fixture.settles_within(Duration::from_millis(300)).await.is_none());
+        fixture.send(Uuid::new_v4(), upload_event("f2")).await;
+        assert_eq!(held.next_submission().await.1, "f2");
+        link.send(&PeerMessage::Accepted { request }).await;
+        assert_eq!((fixture.settled().await, link.accept_submission().await.as_str()), (Outcome::Taken, "f2"));
+        fixture.send(Uuid::new_v4(), upload_event("f3")).await;
+        assert_eq!((fixture.settled().await, link.accept_submission().await.as_str()), (Outcome::Taken, "f3"));
+        assert!(slow.listener.accept().now_or_never().is_none(), "the bridge redialled the slow peer");
+        fixture.stop().await;
+    }
+
+    #[tokio::test]
+    async fn all_changes_survive_a_rabbitmq_crash() {
+        const COUNT: usize = 200;
+        let mut rabbit = Rabbit::start().await;
+        let entry = MockEntryPeer::listen().await;
+        let tasks = Tasks::default();
+        let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
+        tasks.spawn(bridge::run(rabbit.broker(), receiver, None, config(), tasks.token().clone()));
+        let mut publisher = rabbit.broker().publisher().await.unwrap();
+        let all: Vec<_> = (0..COUNT).map(|number| format!("f{number}")).collect();
+        let message = |id: &String| Message {
+            id: Uuid::new_v4(),
+            routing_key: "file.uploaded".to_owned(),
+            body: upload_event(id),
+        };
+        publisher.send(all.iter().map(message).collect()).await.unwrap();
+        let outcomes = publisher.settled().await.unwrap();
+        assert!(outcomes.iter().all(|(_, outcome)| *outcome == Outcome::Taken), "{outcomes:?}");
+        let mut link = entry.accept().await;
+        let mut seen = std::collections::BTreeSet::new();
+        while seen.len() < COUNT / 4 {
+            seen.insert(link.accept_submission().await);
+        }
+        // The bridge keeps forwarding prefetched messages during the restart. It reconnects if this process responds too slowly.
+        let mut collecting = JoinSet::new();
+        collecting.spawn(async move {
+            while seen.len() < COUNT {
+                match link.try_receive().await {
+                    Some(PeerMessage::Submit { request, update, .. }) => {
+                        seen.insert(update.file.to_string());
+                        drop(link.stream.write_all(&frame::encode(&PeerMessage::Accepted { request }).unwrap()).await);
+                    }
+                    Some(other) => panic!("not a submission: {other:?}"),
+                    None => link = entry.accept_whenever().await,
+                }
+            }
+        });
+        rabbit.kill().await;
+        rabbit.restart().await;
+        timeout(2 * TIMEOUT, collecting.join_all()).await.expect("changes were lost");
+        tasks.shut_down(TIMEOUT).await;
     }
 }

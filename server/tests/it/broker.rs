@@ -19,12 +19,6 @@ async fn embedded_broker_meets_the_contract() {
     check_contract(&Embedded::default()).await;
 }
 
-#[tokio::test]
-async fn rabbitmq_meets_the_contract() {
-    let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
-    check_contract(&rabbit.broker_on("contract")).await;
-}
-
 async fn check_contract(broker: &impl Broker) {
     every_message_is_settled_and_delivered(broker).await;
     unacknowledged_messages_are_delivered_again(broker).await;
@@ -119,51 +113,6 @@ async fn embedded_broker_rejects_messages_over_capacity() {
     assert_eq!((outcomes.len(), refused), (CAPACITY + 10, 10));
 }
 
-#[tokio::test]
-async fn rabbitmq_crash_loses_nothing_and_hang_times_out() {
-    const COUNT: usize = 2000;
-    let mut rabbit = Rabbit::start().await;
-    let broker = rabbit.broker();
-    let messages: Vec<_> = (0..COUNT).map(message).collect();
-    let mut publisher = expect_ok(broker.publisher()).await;
-    let mut confirmed = BTreeSet::new();
-    for window in messages[..COUNT / 2].chunks(WINDOW) {
-        expect_ok(publisher.send(window.to_vec())).await;
-        confirmed.append(&mut expect_confirmed(&mut publisher, window.len()).await);
-    }
-    expect_ok(publisher.send(messages[COUNT / 2..][..WINDOW].to_vec())).await;
-    rabbit.kill().await;
-    // The last window may be only partly confirmed, so publish all of it again.
-    while with_timeout(publisher.settled()).await.is_ok() {}
-    rabbit.restart().await;
-    let mut publisher = expect_ok(broker.publisher()).await;
-    for window in messages[COUNT / 2..].chunks(WINDOW) {
-        expect_ok(publisher.send(window.to_vec())).await;
-        confirmed.append(&mut expect_confirmed(&mut publisher, window.len()).await);
-    }
-    let mut deliveries = expect_ok(broker.subscribe()).await;
-    while !confirmed.is_empty() {
-        let delivery = expect_ok(deliveries.next()).await;
-        confirmed.remove(&delivery.id);
-        expect_ok(deliveries.ack(delivery.tag)).await;
-    }
-
-    rabbit.freeze();
-    expect_ok(publisher.send(vec![message(0)])).await;
-    // `TimedOut` shows that the confirm timeout fired before missed heartbeats closed the connection.
-    let error = with_timeout(publisher.settled()).await.unwrap_err();
-    assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
-    for _ in 0..2 {
-        let error = with_timeout(broker.publisher()).await.unwrap_err();
-        assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
-    }
-    rabbit.thaw();
-    let deadline = Instant::now() + TIMEOUT;
-    while with_timeout(broker.publisher()).await.is_err() {
-        assert!(Instant::now() < deadline, "the broker did not recover");
-    }
-}
-
 fn message(number: usize) -> Message {
     let body = format!(r#"{{"event":"file.uploaded","file_id":"f{number}"}}"#).into_bytes();
     Message { id: Uuid::new_v4(), routing_key: "file.uploaded".to_owned(), body }
@@ -212,4 +161,59 @@ async fn expect_ok<T>(work: impl Future<Output = Result<T, BrokerError>>) -> T {
 
 async fn with_timeout<T>(work: impl Future<Output = Result<T, BrokerError>>) -> Result<T, BrokerError> {
     timeout(TIMEOUT, work).await.expect("the broker operation hung")
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn rabbitmq_meets_the_contract() {
+        let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
+        check_contract(&rabbit.broker_on("contract")).await;
+    }
+
+    #[tokio::test]
+    async fn rabbitmq_crash_loses_nothing_and_hang_times_out() {
+        const COUNT: usize = 2000;
+        let mut rabbit = Rabbit::start().await;
+        let broker = rabbit.broker();
+        let messages: Vec<_> = (0..COUNT).map(message).collect();
+        let mut publisher = expect_ok(broker.publisher()).await;
+        let mut confirmed = BTreeSet::new();
+        for window in messages[..COUNT / 2].chunks(WINDOW) {
+            expect_ok(publisher.send(window.to_vec())).await;
+            confirmed.append(&mut expect_confirmed(&mut publisher, window.len()).await);
+        }
+        expect_ok(publisher.send(messages[COUNT / 2..][..WINDOW].to_vec())).await;
+        rabbit.kill().await;
+        // The last window may be only partly confirmed, so publish all of it again.
+        while with_timeout(publisher.settled()).await.is_ok() {}
+        rabbit.restart().await;
+        let mut publisher = expect_ok(broker.publisher()).await;
+        for window in messages[COUNT / 2..].chunks(WINDOW) {
+            expect_ok(publisher.send(window.to_vec())).await;
+            confirmed.append(&mut expect_confirmed(&mut publisher, window.len()).await);
+        }
+        let mut deliveries = expect_ok(broker.subscribe()).await;
+        while !confirmed.is_empty() {
+            let delivery = expect_ok(deliveries.next()).await;
+            confirmed.remove(&delivery.id);
+            expect_ok(deliveries.ack(delivery.tag)).await;
+        }
+
+        rabbit.freeze();
+        expect_ok(publisher.send(vec![message(0)])).await;
+        // `TimedOut` shows that the confirm timeout fired before missed heartbeats closed the connection.
+        let error = with_timeout(publisher.settled()).await.unwrap_err();
+        assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
+        for _ in 0..2 {
+            let error = with_timeout(broker.publisher()).await.unwrap_err();
+            assert!(matches!(error, BrokerError::TimedOut { .. }), "{error}");
+        }
+        rabbit.thaw();
+        let deadline = Instant::now() + TIMEOUT;
+        while with_timeout(broker.publisher()).await.is_err() {
+            assert!(Instant::now() < deadline, "the broker did not recover");
+        }
+    }
 }

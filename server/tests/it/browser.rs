@@ -146,139 +146,6 @@ async fn copies_a_line_without_a_clipboard(browser: &Browser) {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn replace_drop_cancel_retry_and_share() {
-    let fleet = Fleet::open(5, &[]);
-    // Unknown paths under `/ui/` lead to the dashboard.
-    let browser = Browser::open(&format!("{}/ui/a/b", fleet.url)).await;
-    keep_finished_uploads(&browser).await;
-    browser.wait_for_text("connection", "Connected").await;
-    let (one, name) = file("one", b"one");
-    browser.select_file("[data-testid='upload-input']", one.path()).await;
-    browser.wait_in_files_view("file-row", &name).await;
-    browser.click("[data-testid='upload-end']").await; // dismissed
-
-    // Replacing a file updates the row that started the upload.
-    let (two, _) = file("two", b"two");
-    browser.open_view("files").await;
-    browser.select_file("[data-testid='file-replace']", two.path()).await;
-    browser.wait_for_text("file-row", "v2").await;
-    browser.open_view("live").await;
-    browser.wait_for_text("file-way", "5 of 5 machines done").await;
-    browser.click("[data-testid='upload-end']").await;
-
-    // Files dropped outside the drop zone are uploaded without navigating away.
-    let drop = "const data = new DataTransfer();
-        for (const name of ['one.txt', 'another.txt', 'dropped.txt']) data.items.add(new File([name], name));
-        const happen = kind => document.querySelector('h1').dispatchEvent(
-            new DragEvent(kind, { dataTransfer: data, bubbles: true, cancelable: true }));
-        return [happen('dragover'), happen('drop')];";
-    assert_eq!(
-        browser.eval(drop).await.unwrap(),
-        serde_json::json!([false, false]),
-        "both events must have their default prevented"
-    );
-    for name in ["one.txt", "another.txt", "dropped.txt"] {
-        browser.wait_in_files_view("file-row", name).await;
-        browser.click("[data-testid='upload-end']").await;
-    }
-
-    // Cancel an upload in progress, then retry it.
-    let (large, large_name) = file("large", &vec![b'x'; 300_000]);
-    browser.throttle_uploads(Some(30_000)).await;
-    browser.select_file("[data-testid='upload-input']", large.path()).await;
-    browser.wait_for_text("upload-progress", " left").await;
-    browser.click("[data-testid='upload-end']").await;
-    browser.wait_for_text("upload-progress", "Cancelled").await;
-    browser.throttle_uploads(None).await;
-    browser.click("[data-testid='upload-retry']").await;
-    browser.wait_in_files_view("file-row", &large_name).await;
-    browser.click("[data-testid='upload-end']").await;
-
-    // A retry does not overwrite another client's newer version until the user confirms.
-    let third = files("alice", &fleet).await.into_iter().find(|file| file.filename == name).unwrap();
-    let row = format!("[data-file-id='{}']", third.id);
-    browser.throttle_uploads(Some(30_000)).await;
-    browser.open_view("files").await;
-    browser.select_file(&format!("{row} [data-testid='file-replace']"), large.path()).await;
-    browser.open_view("live").await;
-    browser.wait_for_text("upload-progress", " left").await;
-    browser.click("[data-testid='upload-end']").await;
-    browser.wait_for_text("upload-progress", "Cancelled").await;
-    let body = Form::new().part("uploaded", Part::bytes(b"theirs".as_slice()).file_name("theirs.txt"));
-    let theirs =
-        fleet.request(Method::PUT, &format!("/files/{}", third.id)).header("if-match", "\"2\"").multipart(body);
-    assert_eq!(theirs.send().await.unwrap().status(), 200);
-    browser.throttle_uploads(None).await;
-    browser.click("[data-testid='upload-retry']").await;
-    browser.wait_for_text("upload-progress", "uploaded v3").await;
-    browser.wait_for_text("upload-retry", "Replace the newer version").await;
-    browser.click("[data-testid='upload-retry']").await;
-    browser.wait_in_files_view("file-row", "v4").await;
-    browser.click("[data-testid='upload-end']").await;
-
-    keeps_both(&browser, &fleet, &third.id).await;
-
-    shares_without_the_mouse(&browser, &row).await;
-    copies_a_line_without_a_clipboard(&browser).await;
-    let errors = browser.console_errors().await;
-    let unexpected: Vec<_> = errors.iter().filter(|error| !error.contains("412")).collect();
-    assert!(unexpected.is_empty(), "{errors:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn dashboard_reports_server_hang_crash_and_recovery() {
-    let mut fleet = Fleet::open(5, &[]);
-    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    keep_finished_uploads(&browser).await;
-    browser.wait_for_text("connection", "Connected").await;
-    browser.wait_for_text("age", "updated").await;
-    let (song, name) = file("song", b"la la");
-    browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_for_text("file-way", "5 of 5 machines done").await;
-    browser.open_view("lab").await;
-    browser.find("[data-testid='lab-run']").await;
-    browser.open_view("live").await;
-
-    fleet.server.process().freeze();
-    browser.wait_for_text("stale", "ago").await;
-    browser.wait_for_attribute("[data-testid='page']", "class", "page old").await;
-    for action in ["peer-start", "peer-kill", "lab-run"] {
-        browser.wait_for_attribute(&format!("[data-testid='{action}']"), "aria-disabled", "true").await;
-    }
-    browser.click("[data-testid='peer-kill']").await;
-    browser.wait_for_text("notice", "The request was not sent").await;
-    fleet.server.process().thaw();
-    browser.wait_for_text("connection", "Connected").await;
-    browser.wait_for_count("[data-testid='stale']", 0).await;
-    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
-
-    fleet.server.kill();
-    browser.wait_for_text("connection", "Disconnected").await;
-    browser.wait_for_text("stale", "ago").await;
-    browser.open_view("time").await;
-    fleet.server.restart();
-    browser.wait_for_text("connection", "Connected").await;
-    browser.wait_for_text("event-row", "started").await;
-    browser.open_view("live").await;
-    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
-    // Earlier results survive the reconnect.
-    browser.wait_in_files_view("file-row", &name).await;
-    browser.wait_in_files_view("file-reach", "5 of 5 machines done").await;
-    browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
-    browser.wait_for_count("[data-testid='upload-progress'] [data-step='open']", 0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn light_dashboard_is_accessible() {
-    Box::pin(check_accessibility("light")).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn dark_dashboard_is_accessible() {
-    Box::pin(check_accessibility("dark")).await;
-}
-
 async fn check_accessibility(scheme: &str) {
     let fleet = Fleet::open(5, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
@@ -323,32 +190,169 @@ async fn check_accessibility(scheme: &str) {
     check("while the server hangs").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn conditions_are_shown_and_cleared_under_a_base_path() {
-    let app = App::start_under("/vine").await;
-    app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was quarantined");
-    let browser = Browser::open(&app.url("/vine/ui/")).await;
-    browser.open_view("time").await;
-    browser.wait_for_text("event-row", "condition").await;
-    browser.click("[data-testid='problems-link']").await;
-    browser.wait_for_text("problem", "the state of peer 2 was quarantined").await;
-    browser.set_color_scheme("dark").await;
-    assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
-    let link = browser.eval("return document.querySelector('[data-testid=problem] a').href").await.unwrap();
-    assert_eq!(link, app.url("/vine/docs/troubleshooting#damaged_peer_state"));
-    let ready: serde_json::Value = app.get("alice", "/vine/ready").await.json().await.unwrap();
-    assert_eq!(link, app.url(ready["conditions"][0]["docs"].as_str().unwrap()));
-    app.state.hub.clear(Condition::DamagedPeerState);
-    browser.wait_for_count("[data-testid='problem']", 0).await;
+mod slow {
+    use super::*;
 
-    // Every request stays under the base path.
-    browser.open_view("live").await;
-    let (song, name) = file("song", b"la la");
-    browser.select_file("[data-testid='upload-input']", song.path()).await;
-    browser.wait_in_files_view("file-row", &name).await;
-    let paths = "return performance.getEntriesByType('resource').map(entry => new URL(entry.name).pathname)";
-    let paths: Vec<String> = serde_json::from_value(browser.eval(paths).await.unwrap()).unwrap();
-    assert!(paths.iter().any(|path| path == "/vine/files"), "{paths:?}");
-    assert!(paths.iter().all(|path| path.starts_with("/vine/")), "{paths:?}");
-    browser.wait_until("return document.querySelector('.curl code').textContent.includes('/vine/files')").await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn replace_drop_cancel_retry_and_share() {
+        let fleet = Fleet::open(5, &[]);
+        // Unknown paths under `/ui/` lead to the dashboard.
+        let browser = Browser::open(&format!("{}/ui/a/b", fleet.url)).await;
+        keep_finished_uploads(&browser).await;
+        browser.wait_for_text("connection", "Connected").await;
+        let (one, name) = file("one", b"one");
+        browser.select_file("[data-testid='upload-input']", one.path()).await;
+        browser.wait_in_files_view("file-row", &name).await;
+        browser.click("[data-testid='upload-end']").await; // dismissed
+
+        // Replacing a file updates the row that started the upload.
+        let (two, _) = file("two", b"two");
+        browser.open_view("files").await;
+        browser.select_file("[data-testid='file-replace']", two.path()).await;
+        browser.wait_for_text("file-row", "v2").await;
+        browser.open_view("live").await;
+        browser.wait_for_text("file-way", "5 of 5 machines done").await;
+        browser.click("[data-testid='upload-end']").await;
+
+        // Files dropped outside the drop zone are uploaded without navigating away.
+        let drop = "const data = new DataTransfer();
+        for (const name of ['one.txt', 'another.txt', 'dropped.txt']) data.items.add(new File([name], name));
+        const happen = kind => document.querySelector('h1').dispatchEvent(
+            new DragEvent(kind, { dataTransfer: data, bubbles: true, cancelable: true }));
+        return [happen('dragover'), happen('drop')];";
+        assert_eq!(
+            browser.eval(drop).await.unwrap(),
+            serde_json::json!([false, false]),
+            "both events must have their default prevented"
+        );
+        for name in ["one.txt", "another.txt", "dropped.txt"] {
+            browser.wait_in_files_view("file-row", name).await;
+            browser.click("[data-testid='upload-end']").await;
+        }
+
+        // Cancel an upload in progress, then retry it.
+        let (large, large_name) = file("large", &vec![b'x'; 300_000]);
+        browser.throttle_uploads(Some(30_000)).await;
+        browser.select_file("[data-testid='upload-input']", large.path()).await;
+        browser.wait_for_text("upload-progress", " left").await;
+        browser.click("[data-testid='upload-end']").await;
+        browser.wait_for_text("upload-progress", "Cancelled").await;
+        browser.throttle_uploads(None).await;
+        browser.click("[data-testid='upload-retry']").await;
+        browser.wait_in_files_view("file-row", &large_name).await;
+        browser.click("[data-testid='upload-end']").await;
+
+        // A retry does not overwrite another client's newer version until the user confirms.
+        let third = files("alice", &fleet).await.into_iter().find(|file| file.filename == name).unwrap();
+        let row = format!("[data-file-id='{}']", third.id);
+        browser.throttle_uploads(Some(30_000)).await;
+        browser.open_view("files").await;
+        browser.select_file(&format!("{row} [data-testid='file-replace']"), large.path()).await;
+        browser.open_view("live").await;
+        browser.wait_for_text("upload-progress", " left").await;
+        browser.click("[data-testid='upload-end']").await;
+        browser.wait_for_text("upload-progress", "Cancelled").await;
+        let body = Form::new().part("uploaded", Part::bytes(b"theirs".as_slice()).file_name("theirs.txt"));
+        let theirs =
+            fleet.request(Method::PUT, &format!("/files/{}", third.id)).header("if-match", "\"2\"").multipart(body);
+        assert_eq!(theirs.send().await.unwrap().status(), 200);
+        browser.throttle_uploads(None).await;
+        browser.click("[data-testid='upload-retry']").await;
+        browser.wait_for_text("upload-progress", "uploaded v3").await;
+        browser.wait_for_text("upload-retry", "Replace the newer version").await;
+        browser.click("[data-testid='upload-retry']").await;
+        browser.wait_in_files_view("file-row", "v4").await;
+        browser.click("[data-testid='upload-end']").await;
+
+        keeps_both(&browser, &fleet, &third.id).await;
+
+        shares_without_the_mouse(&browser, &row).await;
+        copies_a_line_without_a_clipboard(&browser).await;
+        let errors = browser.console_errors().await;
+        let unexpected: Vec<_> = errors.iter().filter(|error| !error.contains("412")).collect();
+        assert!(unexpected.is_empty(), "{errors:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dashboard_reports_server_hang_crash_and_recovery() {
+        let mut fleet = Fleet::open(5, &[]);
+        let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+        keep_finished_uploads(&browser).await;
+        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_for_text("age", "updated").await;
+        let (song, name) = file("song", b"la la");
+        browser.select_file("[data-testid='upload-input']", song.path()).await;
+        browser.wait_for_text("file-way", "5 of 5 machines done").await;
+        browser.open_view("lab").await;
+        browser.find("[data-testid='lab-run']").await;
+        browser.open_view("live").await;
+
+        fleet.server.process().freeze();
+        browser.wait_for_text("stale", "ago").await;
+        browser.wait_for_attribute("[data-testid='page']", "class", "page old").await;
+        for action in ["peer-start", "peer-kill", "lab-run"] {
+            browser.wait_for_attribute(&format!("[data-testid='{action}']"), "aria-disabled", "true").await;
+        }
+        browser.click("[data-testid='peer-kill']").await;
+        browser.wait_for_text("notice", "The request was not sent").await;
+        fleet.server.process().thaw();
+        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_for_count("[data-testid='stale']", 0).await;
+        browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
+
+        fleet.server.kill();
+        browser.wait_for_text("connection", "Disconnected").await;
+        browser.wait_for_text("stale", "ago").await;
+        browser.open_view("time").await;
+        fleet.server.restart();
+        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_for_text("event-row", "started").await;
+        browser.open_view("live").await;
+        browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
+        // Earlier results survive the reconnect.
+        browser.wait_in_files_view("file-row", &name).await;
+        browser.wait_in_files_view("file-reach", "5 of 5 machines done").await;
+        browser.wait_for_text("upload-progress", "5 of 5 machines done").await;
+        browser.wait_for_count("[data-testid='upload-progress'] [data-step='open']", 0).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn light_dashboard_is_accessible() {
+        Box::pin(check_accessibility("light")).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dark_dashboard_is_accessible() {
+        Box::pin(check_accessibility("dark")).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn conditions_are_shown_and_cleared_under_a_base_path() {
+        let app = App::start_under("/vine").await;
+        app.state.hub.raise(Condition::DamagedPeerState, "the state of peer 2 was quarantined");
+        let browser = Browser::open(&app.url("/vine/ui/")).await;
+        browser.open_view("time").await;
+        browser.wait_for_text("event-row", "condition").await;
+        browser.click("[data-testid='problems-link']").await;
+        browser.wait_for_text("problem", "the state of peer 2 was quarantined").await;
+        browser.set_color_scheme("dark").await;
+        assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
+        let link = browser.eval("return document.querySelector('[data-testid=problem] a').href").await.unwrap();
+        assert_eq!(link, app.url("/vine/docs/troubleshooting#damaged_peer_state"));
+        let ready: serde_json::Value = app.get("alice", "/vine/ready").await.json().await.unwrap();
+        assert_eq!(link, app.url(ready["conditions"][0]["docs"].as_str().unwrap()));
+        app.state.hub.clear(Condition::DamagedPeerState);
+        browser.wait_for_count("[data-testid='problem']", 0).await;
+
+        // Every request stays under the base path.
+        browser.open_view("live").await;
+        let (song, name) = file("song", b"la la");
+        browser.select_file("[data-testid='upload-input']", song.path()).await;
+        browser.wait_in_files_view("file-row", &name).await;
+        let paths = "return performance.getEntriesByType('resource').map(entry => new URL(entry.name).pathname)";
+        let paths: Vec<String> = serde_json::from_value(browser.eval(paths).await.unwrap()).unwrap();
+        assert!(paths.iter().any(|path| path == "/vine/files"), "{paths:?}");
+        assert!(paths.iter().all(|path| path.starts_with("/vine/")), "{paths:?}");
+        browser.wait_until("return document.querySelector('.curl code').textContent.includes('/vine/files')").await;
+    }
 }

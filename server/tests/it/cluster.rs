@@ -169,12 +169,6 @@ async fn leaked_secrets(is_encrypted: bool) -> Vec<String> {
     secrets.filter(|secret| recorders.iter().any(|recorder| recorder.contains(secret))).collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn traffic_between_members_is_encrypted() {
-    assert_eq!(leaked_secrets(false).await.len(), 3, "the control run must expose all secrets");
-    assert_eq!(leaked_secrets(true).await, Vec::<String>::new());
-}
-
 /// A client certificate chain and key, for testing invalid credentials.
 struct ClientIdentity {
     certificates: Vec<CertificateDer<'static>>,
@@ -354,59 +348,69 @@ async fn expired_certificate_is_renewed_only_for_its_key_holder() {
     assert!(refused.contains("not a known member; join with a new invitation"), "{refused}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn revoked_machine_is_disconnected_and_cannot_return() {
-    let fleet = first_member();
-    let dirs = [member(&fleet, Role::Peer).await, member(&fleet, Role::Peer).await];
-    let ports: [u16; 2] = free_ports();
-    let start = |target: usize| {
-        let args = ["peer", "--port", &ports[target].to_string(), "--data-dir", path(&dirs[target])];
-        Process::start(&args)
-    };
-    let status = run(&["status", "--json", "--data-dir", path(&dirs[1])]).1;
-    let machine = serde_json::from_str::<Status>(&status).unwrap().machine;
-    let (kept, revoked) = (start(0), start(1));
-    kept.wait_for_log(Line::Connected(([127, 0, 0, 1], ports[1]).into()));
-    let before = fleet.upload("before.txt", b"before").await;
-    revoked.wait_for_log(Line::Holds(&before.id.parse().unwrap(), Version(1)));
+mod slow {
+    use super::*;
 
-    let dir = path_of(fleet.server.dir());
-    let (code, output) = run(&["revoke", &machine.to_string()[..12], "--data-dir", dir]);
-    assert_eq!(code, 0, "{output}");
-    // The revocation spreads by gossip.
-    kept.wait_for_log(format!("lost neighbour {}", machine.short()));
-    let unknown = "ab".repeat(32);
-    let (code, output) = run(&["revoke", &unknown, "--data-dir", dir]);
-    assert!(code == 0 && output.contains("not in the local member registry"), "{output}");
-    assert!(run(&["members", "--data-dir", dir]).1.contains(&format!("{}  peer  since", machine.short())));
-    assert!(
-        run(&["members", "--json", "--data-dir", dir])
-            .1
-            .contains(&format!("{{\"machine\":\"{machine}\",\"role\":\"peer\""))
-    );
-    let after = fleet.upload("after.txt", b"after").await;
-    kept.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn traffic_between_members_is_encrypted() {
+        assert_eq!(leaked_secrets(false).await.len(), 3, "the control run must expose all secrets");
+        assert_eq!(leaked_secrets(true).await, Vec::<String>::new());
+    }
 
-    // The revocation survives restarts of both peers.
-    revoked.kill();
-    kept.kill();
-    let (revoked, _kept) = (start(1), start(0));
-    fleet.server.process().wait_for_log("was revoked from the cluster");
-    revoked.wait_for_log("this machine was revoked");
-    assert_eq!(revoked.count(after.id), 0, "the revoked machine received a later update");
-    let target = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await));
-    let again = admin::invite(fleet.server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
-    drop(revoked);
-    let backup = dirs[0].path().join("backup");
-    let recovery_key = pki::backup::save(fleet.server.dir(), &backup).unwrap();
-    let refused = pki::backup::restore(dirs[1].path(), &backup, &recovery_key).unwrap_err().to_string();
-    assert!(refused.contains("was revoked"), "{refused}");
-    let key = dirs[1].path().join("identity.key");
-    let old = std::fs::read(&key).unwrap();
-    assert_eq!(run(&["leave", "--data-dir", path(&dirs[1])]).0, 0);
-    grapevine_base::private_file::write(&key, &old).unwrap();
-    let refused = pki::join(dirs[1].path(), &again).await.unwrap_err().to_string();
-    assert!(refused.contains("needs a new key"), "{refused}");
-    std::fs::remove_file(&key).unwrap();
-    pki::join(dirs[1].path(), &again).await.unwrap();
+    #[tokio::test(flavor = "multi_thread")]
+    async fn revoked_machine_is_disconnected_and_cannot_return() {
+        let fleet = first_member();
+        let dirs = [member(&fleet, Role::Peer).await, member(&fleet, Role::Peer).await];
+        let ports: [u16; 2] = free_ports();
+        let start = |target: usize| {
+            let args = ["peer", "--port", &ports[target].to_string(), "--data-dir", path(&dirs[target])];
+            Process::start(&args)
+        };
+        let status = run(&["status", "--json", "--data-dir", path(&dirs[1])]).1;
+        let machine = serde_json::from_str::<Status>(&status).unwrap().machine;
+        let (kept, revoked) = (start(0), start(1));
+        kept.wait_for_log(Line::Connected(([127, 0, 0, 1], ports[1]).into()));
+        let before = fleet.upload("before.txt", b"before").await;
+        revoked.wait_for_log(Line::Holds(&before.id.parse().unwrap(), Version(1)));
+
+        let dir = path_of(fleet.server.dir());
+        let (code, output) = run(&["revoke", &machine.to_string()[..12], "--data-dir", dir]);
+        assert_eq!(code, 0, "{output}");
+        // The revocation spreads by gossip.
+        kept.wait_for_log(format!("lost neighbour {}", machine.short()));
+        let unknown = "ab".repeat(32);
+        let (code, output) = run(&["revoke", &unknown, "--data-dir", dir]);
+        assert!(code == 0 && output.contains("not in the local member registry"), "{output}");
+        assert!(run(&["members", "--data-dir", dir]).1.contains(&format!("{}  peer  since", machine.short())));
+        assert!(
+            run(&["members", "--json", "--data-dir", dir])
+                .1
+                .contains(&format!("{{\"machine\":\"{machine}\",\"role\":\"peer\""))
+        );
+        let after = fleet.upload("after.txt", b"after").await;
+        kept.wait_for_log(Line::Holds(&after.id.parse().unwrap(), Version(1)));
+
+        // The revocation survives restarts of both peers.
+        revoked.kill();
+        kept.kill();
+        let (revoked, _kept) = (start(1), start(0));
+        fleet.server.process().wait_for_log("was revoked from the cluster");
+        revoked.wait_for_log("this machine was revoked");
+        assert_eq!(revoked.count(after.id), 0, "the revoked machine received a later update");
+        let target = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await));
+        let again = admin::invite(fleet.server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
+        drop(revoked);
+        let backup = dirs[0].path().join("backup");
+        let recovery_key = pki::backup::save(fleet.server.dir(), &backup).unwrap();
+        let refused = pki::backup::restore(dirs[1].path(), &backup, &recovery_key).unwrap_err().to_string();
+        assert!(refused.contains("was revoked"), "{refused}");
+        let key = dirs[1].path().join("identity.key");
+        let old = std::fs::read(&key).unwrap();
+        assert_eq!(run(&["leave", "--data-dir", path(&dirs[1])]).0, 0);
+        grapevine_base::private_file::write(&key, &old).unwrap();
+        let refused = pki::join(dirs[1].path(), &again).await.unwrap_err().to_string();
+        assert!(refused.contains("needs a new key"), "{refused}");
+        std::fs::remove_file(&key).unwrap();
+        pki::join(dirs[1].path(), &again).await.unwrap();
+    }
 }

@@ -141,79 +141,83 @@ pub(crate) async fn only_readers_get_a_name_through_its_whole_life(fleet: &Fleet
     assert_none(&traces(&fleet.server.dir().join("peers/1"), &versions));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_readers_get_a_name() {
-    let fleet = Fleet::cluster(1, &[]);
-    only_readers_get_a_name_through_its_whole_life(&fleet).await;
-    assert!(fleet.server.dir().join("peers/1/contents").exists(), "the search misses the local peer");
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn deployer_without_the_label_fails_and_gets_the_name_with_it() {
-    let fleet = Fleet::cluster(0, &[]);
-    let teams = Teams::new(&fleet);
-    let _db = teams.deployer(&fleet, "db", "role=db,env=prod").await;
-    let mut late = teams.deployer(&fleet, "late", "env=prod").await;
-    teams.write("1");
-    let output = teams.workspace.expect(1, "push tls --readers role=db,env=prod --wait 1m").stdout;
-    assert!(output.lines().any(|line| line.contains("late") && line.contains("label role=db")), "{output}");
-    assert_none(&teams.traces("late", &late, &[]));
-
-    cluster_command(fleet.server.dir(), &["label", "late", "role=db"]);
-    late.stop();
-    late.restart();
-    teams.wait_for_key("late/live", "1").await;
-    teams.push("2", " --wait 1m");
-    teams.wait_for_key("late/live", "2").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn readers_get_deltas_and_serve_each_other_without_the_server() {
-    let mut fleet = Fleet::cluster(0, &[]);
-    let teams = Teams::new(&fleet);
-    let mut db = teams.machine(&fleet, "db-1", "role=db").await;
-    let web = teams.machine(&fleet, "web", "role=web").await;
-    let mut dump = [MARKER.as_bytes(), &random_bytes(1, 4 << 20)].concat();
-    teams.workspace.write("dump", &dump);
-    db.wait_for_file(&teams.workspace.json("push dump --readers role=db"), &dump);
-    dump.extend(b"one more row");
-    teams.workspace.write("dump", &dump);
-    let file: FileOut = teams.workspace.json("push dump --wait 1m");
-    let fetched_bytes = db.wait_for_file(&file, &dump);
-    assert!(fetched_bytes < dump.len() / 4, "fetched {fetched_bytes} bytes");
-
-    let newcomer = fleet.enrol(&["--label", "role=db"]);
-    fleet.server.kill();
-    db.stop();
-    db.restart_with(&["--peer", &web.addr]);
-    Node::peer(newcomer, "db-2", &["--peer", &web.addr]).wait_for_file(&file, &dump);
-    assert_none(&teams.traces("web", &web, &[file]));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn narrowing_removes_the_copies_of_former_readers() {
-    let fleet = Fleet::cluster(0, &[]);
-    let teams = Teams::new(&fleet);
-    let _prod = teams.deployer(&fleet, "prod", "role=db,env=prod").await;
-    let test = teams.machine(&fleet, "test", "role=db,env=test").await;
-    let mut away = teams.machine(&fleet, "away", "role=db,env=test").await;
-    teams.push("1", " --readers role=db --wait 1m");
-    away.stop();
-    let narrowed = teams.workspace.expect(0, "push tls --readers role=db,env=prod");
-    assert!(narrowed.stderr.contains("rotate the secret"), "{narrowed:#?}");
-    away.restart();
-    for (name, machine) in [("test", &test), ("away", &away)] {
-        eventually(&format!("{name} has deleted its copies"), async || teams.traces(name, machine, &[]).is_empty())
-            .await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_readers_get_a_name() {
+        let fleet = Fleet::cluster(1, &[]);
+        only_readers_get_a_name_through_its_whole_life(&fleet).await;
+        assert!(fleet.server.dir().join("peers/1/contents").exists(), "the search misses the local peer");
     }
-    teams.push("2", " --wait 1m");
-    teams.wait_for_key("prod/live", "2").await;
-    assert_none(&teams.traces("test", &test, &[]));
 
-    let moved = teams.workspace.expect(0, "push tls --readers env=test");
-    assert!(moved.stderr.contains("rotate the secret"), "{moved:#?}");
-    teams.wait_for_key("test/export", "2").await;
-    let is_excluded = async || teams.workspace.expect(1, "status tls").stdout.contains("lacks the label env=test");
-    eventually("the former reader is reported as excluded", is_excluded).await;
-    teams.wait_for_key("prod/live", "2").await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deployer_without_the_label_fails_and_gets_the_name_with_it() {
+        let fleet = Fleet::cluster(0, &[]);
+        let teams = Teams::new(&fleet);
+        let _db = teams.deployer(&fleet, "db", "role=db,env=prod").await;
+        let mut late = teams.deployer(&fleet, "late", "env=prod").await;
+        teams.write("1");
+        let output = teams.workspace.expect(1, "push tls --readers role=db,env=prod --wait 1m").stdout;
+        assert!(output.lines().any(|line| line.contains("late") && line.contains("label role=db")), "{output}");
+        assert_none(&teams.traces("late", &late, &[]));
+
+        cluster_command(fleet.server.dir(), &["label", "late", "role=db"]);
+        late.stop();
+        late.restart();
+        teams.wait_for_key("late/live", "1").await;
+        teams.push("2", " --wait 1m");
+        teams.wait_for_key("late/live", "2").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn readers_get_deltas_and_serve_each_other_without_the_server() {
+        let mut fleet = Fleet::cluster(0, &[]);
+        let teams = Teams::new(&fleet);
+        let mut db = teams.machine(&fleet, "db-1", "role=db").await;
+        let web = teams.machine(&fleet, "web", "role=web").await;
+        let mut dump = [MARKER.as_bytes(), &random_bytes(1, 4 << 20)].concat();
+        teams.workspace.write("dump", &dump);
+        db.wait_for_file(&teams.workspace.json("push dump --readers role=db"), &dump);
+        dump.extend(b"one more row");
+        teams.workspace.write("dump", &dump);
+        let file: FileOut = teams.workspace.json("push dump --wait 1m");
+        let fetched_bytes = db.wait_for_file(&file, &dump);
+        assert!(fetched_bytes < dump.len() / 4, "fetched {fetched_bytes} bytes");
+
+        let newcomer = fleet.enrol(&["--label", "role=db"]);
+        fleet.server.kill();
+        db.stop();
+        db.restart_with(&["--peer", &web.addr]);
+        Node::peer(newcomer, "db-2", &["--peer", &web.addr]).wait_for_file(&file, &dump);
+        assert_none(&teams.traces("web", &web, &[file]));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn narrowing_removes_the_copies_of_former_readers() {
+        let fleet = Fleet::cluster(0, &[]);
+        let teams = Teams::new(&fleet);
+        let _prod = teams.deployer(&fleet, "prod", "role=db,env=prod").await;
+        let test = teams.machine(&fleet, "test", "role=db,env=test").await;
+        let mut away = teams.machine(&fleet, "away", "role=db,env=test").await;
+        teams.push("1", " --readers role=db --wait 1m");
+        away.stop();
+        let narrowed = teams.workspace.expect(0, "push tls --readers role=db,env=prod");
+        assert!(narrowed.stderr.contains("rotate the secret"), "{narrowed:#?}");
+        away.restart();
+        for (name, machine) in [("test", &test), ("away", &away)] {
+            eventually(&format!("{name} has deleted its copies"), async || teams.traces(name, machine, &[]).is_empty())
+                .await;
+        }
+        teams.push("2", " --wait 1m");
+        teams.wait_for_key("prod/live", "2").await;
+        assert_none(&teams.traces("test", &test, &[]));
+
+        let moved = teams.workspace.expect(0, "push tls --readers env=test");
+        assert!(moved.stderr.contains("rotate the secret"), "{moved:#?}");
+        teams.wait_for_key("test/export", "2").await;
+        let is_excluded = async || teams.workspace.expect(1, "status tls").stdout.contains("lacks the label env=test");
+        eventually("the former reader is reported as excluded", is_excluded).await;
+        teams.wait_for_key("prod/live", "2").await;
+    }
 }

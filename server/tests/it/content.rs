@@ -111,60 +111,6 @@ async fn new_version_transfers_only_changes_and_replaces_old_blob() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn server_restores_missing_blob_from_a_peer() {
-    let fleet = Fleet::open(0, &[]);
-    let peer = Node::join(&[fleet.origin_port().await], &[]);
-    let bytes = random_bytes(13, 2 * MIB);
-    let file = fleet.upload("a", &bytes).await;
-    peer.wait_for_file(&file, &bytes);
-    let contents = fleet.server.dir().join("contents");
-    fs::remove_file(contents.join("manifests").join(&file.content_hash)).unwrap();
-    fs::remove_file(contents.join(&file.content_hash)).unwrap();
-    let path = format!("/files/{}", file.id);
-    assert_eq!(fleet.get_response(&path).await.status().as_u16(), 500, "the first download detects the loss");
-    let is_back = async || fleet.get_response(&path).await.bytes().await.is_ok_and(|found| found == bytes);
-    eventually("the file is served again", is_back).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn old_blob_is_kept_while_another_file_uses_it() {
-    let fleet = Fleet::open(0, &[]);
-    let peer = Node::join(&[fleet.origin_port().await], &["--download-limit", "4MiB"]);
-    let (old, new) = (random_bytes(14, 5000), random_bytes(15, 6 * MIB));
-    let first = fleet.upload("a", &old).await;
-    peer.wait_for_file(&first, &old);
-    let second = fleet.put(&first.id, 1, "a", &new).await;
-    // Upload the copy while the new version is still downloading.
-    let copy = fleet.upload("a.old", &old).await;
-    peer.wait_for_file(&second, &new);
-    fleet.delete(&first.id, 2).await;
-    eventually("the new version is removed", async || !peer.blob_path(&second).exists()).await;
-    peer.wait_for_blob(&copy, &old);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn corrupt_blob_is_repaired_from_another_peer() {
-    let fleet = Fleet::open(0, &[]);
-    let port = fleet.origin_port().await;
-    let mut late = Node::join(&[port], &[]);
-    late.kill();
-    let holder = Node::join(&[port], &[]);
-    let bytes = random_bytes(16, 2 * MIB);
-    let file = fleet.upload("a", &bytes).await;
-    holder.wait_for_file(&file, &bytes);
-    let path = fleet.server.dir().join("contents").join(&file.content_hash);
-    fs::File::options().write(true).open(&path).unwrap().write_all_at(&[!bytes[9]], 9).unwrap();
-    late.restart();
-    late.wait_for_file(&file, &bytes);
-    let other = fleet.upload("b", &bytes[1..]).await;
-    late.wait_for_file(&other, &bytes[1..]);
-    // Any read detects the corruption, whether by a peer or by this download.
-    let path = format!("/files/{}", file.id);
-    let is_repaired = async || fleet.get_response(&path).await.bytes().await.is_ok_and(|found| found == bytes);
-    eventually("the server's copy is repaired", is_repaired).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_once_replicated() {
     let mut fleet = Fleet::open(0, &[]);
     let first = Node::join(&[fleet.origin_port().await], &[]);
@@ -193,52 +139,6 @@ async fn peer_refetches_blob_after_fsck_repair() {
     assert!(code == 0 && report.contains("the peer will download it again"), "{report}");
     peer.restart();
     peer.wait_for_blob(&file, &bytes);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn running_peer_refetches_removed_blob() {
-    let fleet = Fleet::open(0, &[]);
-    let peer = Node::join(&[fleet.origin_port().await], &[]);
-    let bytes = random_bytes(12, 2 * MIB);
-    let file = fleet.upload("a", &bytes).await;
-    peer.wait_for_file(&file, &bytes);
-    fs::remove_file(peer.blob_path(&file)).unwrap();
-    peer.wait_for_blob(&file, &bytes);
-    fs::File::options().write(true).open(peer.blob_path(&file)).unwrap().set_len(9).unwrap();
-    let is_whole = async || fs::read(peer.blob_path(&file)).is_ok_and(|found| found == bytes);
-    eventually("the truncated blob is repaired", is_whole).await;
-    let manifest = peer.dir().join("contents/manifests").join(&file.content_hash);
-    eventually("the manifest exists", async || manifest.exists()).await;
-    fs::remove_file(&manifest).unwrap();
-    eventually("the manifest is rebuilt", async || manifest.exists()).await;
-}
-
-/// Otherwise the manifest would stay for ever if a new version arrived before the blob was downloaded again.
-#[tokio::test(flavor = "multi_thread")]
-async fn manifest_does_not_outlast_its_lost_blob() {
-    for is_lost_while_stopped in [false, true] {
-        let mut fleet = Fleet::open(0, &[]);
-        let mut peer = Node::join(&[fleet.origin_port().await], &[]);
-        let bytes = random_bytes(12, 2 * MIB);
-        let file = fleet.upload("a", &bytes).await;
-        peer.wait_for_file(&file, &bytes);
-        let manifest = peer.dir().join("contents/manifests").join(&file.content_hash);
-        assert!(manifest.exists());
-
-        fleet.server.stop();
-        if is_lost_while_stopped {
-            peer.stop();
-        }
-        fs::remove_file(peer.blob_path(&file)).unwrap();
-        if is_lost_while_stopped {
-            peer.restart();
-        }
-        eventually("the manifest is deleted", async || !manifest.exists()).await;
-
-        fleet.server.restart();
-        peer.wait_for_blob(&file, &bytes);
-        assert!(manifest.exists());
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -272,43 +172,6 @@ async fn holders_are_listed_and_serve_downloads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn download_resumes_after_a_crash() {
-    let fleet = Fleet::open(0, &[]);
-    let mut peer = Node::join(&[fleet.origin_port().await], &[]);
-    let bytes = random_bytes(6, 192 * MIB);
-    let file = fleet.upload("a", &bytes).await;
-    let partial = peer.dir().join("contents/partial");
-    let is_noted =
-        || fs::read_dir(&partial).unwrap().any(|entry| entry.unwrap().path().extension().is_some_and(|e| e == "have"));
-    eventually("progress is saved or the download completes", async || is_noted() || peer.blob_path(&file).exists())
-        .await;
-    let was_whole = peer.blob_path(&file).exists();
-    peer.kill();
-    peer.restart();
-    if was_whole {
-        return peer.wait_for_blob(&file, &bytes);
-    }
-    let fetched = peer.wait_for_file(&file, &bytes);
-    assert!(fetched < bytes.len(), "the download restarted from the beginning");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn download_fails_over_when_source_crashes() {
-    let fleet = Fleet::open(0, &[]);
-    let port = fleet.origin_port().await;
-    let mut relay = Node::join(&[port], &[]);
-    let bytes = random_bytes(11, 192 * MIB);
-    let file = fleet.upload("a", &bytes).await;
-    relay.wait_for_file(&file, &bytes);
-    let peer = Node::join(&[relay.port], &[]);
-    let has_begun =
-        || fs::read_dir(peer.dir().join("contents/partial")).is_ok_and(|mut entries| entries.next().is_some());
-    eventually("the download starts", async || has_begun() || peer.blob_path(&file).exists()).await;
-    relay.kill();
-    peer.wait_for_file(&file, &bytes);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn only_verified_chunks_are_accepted_from_a_corrupt_source() {
     let mut fleet = Fleet::open(0, &[]);
     let port = fleet.origin_port().await;
@@ -329,16 +192,160 @@ async fn only_verified_chunks_are_accepted_from_a_corrupt_source() {
     fleet.server.stop();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn separate_overlay_fetches_blobs_announced_through_rabbitmq() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let peer = Node::join(&[], &[]);
-    let other = Node::join(&[peer.port], &[]);
-    let (url, entry) = (rabbit.url(), format!("127.0.0.1:{}", peer.port));
-    let _bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url, "--queue", "separate"]);
-    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &url, "--queue", "separate"]);
-    let bytes = random_bytes(8, MIB);
-    let file = fleet.upload("a", &bytes).await;
-    peer.wait_for_file(&file, &bytes);
-    other.wait_for_file(&file, &bytes);
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn server_restores_missing_blob_from_a_peer() {
+        let fleet = Fleet::open(0, &[]);
+        let peer = Node::join(&[fleet.origin_port().await], &[]);
+        let bytes = random_bytes(13, 2 * MIB);
+        let file = fleet.upload("a", &bytes).await;
+        peer.wait_for_file(&file, &bytes);
+        let contents = fleet.server.dir().join("contents");
+        fs::remove_file(contents.join("manifests").join(&file.content_hash)).unwrap();
+        fs::remove_file(contents.join(&file.content_hash)).unwrap();
+        let path = format!("/files/{}", file.id);
+        assert_eq!(fleet.get_response(&path).await.status().as_u16(), 500, "the first download detects the loss");
+        let is_back = async || fleet.get_response(&path).await.bytes().await.is_ok_and(|found| found == bytes);
+        eventually("the file is served again", is_back).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn old_blob_is_kept_while_another_file_uses_it() {
+        let fleet = Fleet::open(0, &[]);
+        let peer = Node::join(&[fleet.origin_port().await], &["--download-limit", "4MiB"]);
+        let (old, new) = (random_bytes(14, 5000), random_bytes(15, 6 * MIB));
+        let first = fleet.upload("a", &old).await;
+        peer.wait_for_file(&first, &old);
+        let second = fleet.put(&first.id, 1, "a", &new).await;
+        // Upload the copy while the new version is still downloading.
+        let copy = fleet.upload("a.old", &old).await;
+        peer.wait_for_file(&second, &new);
+        fleet.delete(&first.id, 2).await;
+        eventually("the new version is removed", async || !peer.blob_path(&second).exists()).await;
+        peer.wait_for_blob(&copy, &old);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn corrupt_blob_is_repaired_from_another_peer() {
+        let fleet = Fleet::open(0, &[]);
+        let port = fleet.origin_port().await;
+        let mut late = Node::join(&[port], &[]);
+        late.kill();
+        let holder = Node::join(&[port], &[]);
+        let bytes = random_bytes(16, 2 * MIB);
+        let file = fleet.upload("a", &bytes).await;
+        holder.wait_for_file(&file, &bytes);
+        let path = fleet.server.dir().join("contents").join(&file.content_hash);
+        fs::File::options().write(true).open(&path).unwrap().write_all_at(&[!bytes[9]], 9).unwrap();
+        late.restart();
+        late.wait_for_file(&file, &bytes);
+        let other = fleet.upload("b", &bytes[1..]).await;
+        late.wait_for_file(&other, &bytes[1..]);
+        // Any read detects the corruption, whether by a peer or by this download.
+        let path = format!("/files/{}", file.id);
+        let is_repaired = async || fleet.get_response(&path).await.bytes().await.is_ok_and(|found| found == bytes);
+        eventually("the server's copy is repaired", is_repaired).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn running_peer_refetches_removed_blob() {
+        let fleet = Fleet::open(0, &[]);
+        let peer = Node::join(&[fleet.origin_port().await], &[]);
+        let bytes = random_bytes(12, 2 * MIB);
+        let file = fleet.upload("a", &bytes).await;
+        peer.wait_for_file(&file, &bytes);
+        fs::remove_file(peer.blob_path(&file)).unwrap();
+        peer.wait_for_blob(&file, &bytes);
+        fs::File::options().write(true).open(peer.blob_path(&file)).unwrap().set_len(9).unwrap();
+        let is_whole = async || fs::read(peer.blob_path(&file)).is_ok_and(|found| found == bytes);
+        eventually("the truncated blob is repaired", is_whole).await;
+        let manifest = peer.dir().join("contents/manifests").join(&file.content_hash);
+        eventually("the manifest exists", async || manifest.exists()).await;
+        fs::remove_file(&manifest).unwrap();
+        eventually("the manifest is rebuilt", async || manifest.exists()).await;
+    }
+
+    /// Otherwise the manifest would stay for ever if a new version arrived before the blob was downloaded again.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn manifest_does_not_outlast_its_lost_blob() {
+        for is_lost_while_stopped in [false, true] {
+            let mut fleet = Fleet::open(0, &[]);
+            let mut peer = Node::join(&[fleet.origin_port().await], &[]);
+            let bytes = random_bytes(12, 2 * MIB);
+            let file = fleet.upload("a", &bytes).await;
+            peer.wait_for_file(&file, &bytes);
+            let manifest = peer.dir().join("contents/manifests").join(&file.content_hash);
+            assert!(manifest.exists());
+
+            fleet.server.stop();
+            if is_lost_while_stopped {
+                peer.stop();
+            }
+            fs::remove_file(peer.blob_path(&file)).unwrap();
+            if is_lost_while_stopped {
+                peer.restart();
+            }
+            eventually("the manifest is deleted", async || !manifest.exists()).await;
+
+            fleet.server.restart();
+            peer.wait_for_blob(&file, &bytes);
+            assert!(manifest.exists());
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn download_resumes_after_a_crash() {
+        let fleet = Fleet::open(0, &[]);
+        let mut peer = Node::join(&[fleet.origin_port().await], &[]);
+        let bytes = random_bytes(6, 192 * MIB);
+        let file = fleet.upload("a", &bytes).await;
+        let partial = peer.dir().join("contents/partial");
+        let is_noted = || {
+            fs::read_dir(&partial).unwrap().any(|entry| entry.unwrap().path().extension().is_some_and(|e| e == "have"))
+        };
+        eventually("progress is saved or the download completes", async || {
+            is_noted() || peer.blob_path(&file).exists()
+        })
+        .await;
+        let was_whole = peer.blob_path(&file).exists();
+        peer.kill();
+        peer.restart();
+        if was_whole {
+            return peer.wait_for_blob(&file, &bytes);
+        }
+        let fetched = peer.wait_for_file(&file, &bytes);
+        assert!(fetched < bytes.len(), "the download restarted from the beginning");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn download_fails_over_when_source_crashes() {
+        let fleet = Fleet::open(0, &[]);
+        let port = fleet.origin_port().await;
+        let mut relay = Node::join(&[port], &[]);
+        let bytes = random_bytes(11, 192 * MIB);
+        let file = fleet.upload("a", &bytes).await;
+        relay.wait_for_file(&file, &bytes);
+        let peer = Node::join(&[relay.port], &[]);
+        let has_begun =
+            || fs::read_dir(peer.dir().join("contents/partial")).is_ok_and(|mut entries| entries.next().is_some());
+        eventually("the download starts", async || has_begun() || peer.blob_path(&file).exists()).await;
+        relay.kill();
+        peer.wait_for_file(&file, &bytes);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn separate_overlay_fetches_blobs_announced_through_rabbitmq() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let peer = Node::join(&[], &[]);
+        let other = Node::join(&[peer.port], &[]);
+        let (url, entry) = (rabbit.url(), format!("127.0.0.1:{}", peer.port));
+        let _bridge = Process::start(&["bridge", "--peer", &entry, "--amqp-url", &url, "--queue", "separate"]);
+        let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &url, "--queue", "separate"]);
+        let bytes = random_bytes(8, MIB);
+        let file = fleet.upload("a", &bytes).await;
+        peer.wait_for_file(&file, &bytes);
+        other.wait_for_file(&file, &bytes);
+    }
 }

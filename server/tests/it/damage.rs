@@ -73,31 +73,6 @@ async fn crashed() -> (TempDir, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn failed_start_preserves_mismatched_wal() {
-    let (dir, old) = crashed().await;
-    let (catalogue, log) = (dir.path().join("grapevine.db"), dir.path().join("grapevine.db-wal"));
-    let (right, written) = (fs::read(&catalogue).unwrap(), fs::read(&log).unwrap());
-    fs::write(&catalogue, &old).unwrap();
-    for _ in 0..2 {
-        let opened = open(dir.path()).await;
-        assert!(matches!(opened, Err(StoreError::DamagedCatalogue { .. })), "{opened:?}");
-        let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
-        assert_eq!(code, 1, "{output}");
-        assert!(fs::read(&catalogue).unwrap() == old && fs::read(&log).unwrap() == written);
-    }
-    // `SQLite` would delete the WAL of an empty database file.
-    fs::write(&catalogue, "").unwrap();
-    let opened = open(dir.path()).await;
-    assert!(matches!(opened, Err(StoreError::EmptyCatalogue { .. })), "{opened:?}");
-    let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
-    assert!(code == 1 && output.contains("a write-ahead log exists"), "{output}");
-    assert!(fs::read(&log).unwrap() == written);
-    fs::write(&catalogue, right).unwrap();
-    let store = open(dir.path()).await.unwrap();
-    assert_eq!(store.list("alice".parse().unwrap(), None, 500).await.unwrap().len(), 103);
-}
-
-#[tokio::test]
 async fn wal_from_another_catalogue_state_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (catalogue, log) = (dir.path().join("grapevine.db"), dir.path().join("grapevine.db-wal"));
@@ -149,49 +124,6 @@ async fn wal_from_another_catalogue_state_is_rejected() {
         fs::write(&catalogue, bytes).unwrap();
         assert_eq!(newest().await, version);
     }
-}
-
-#[tokio::test]
-async fn displaced_catalogue_blocks_writes_and_is_reported() {
-    let app = App::start().await;
-    let kept = app.upload("alice", "a", "kept").await;
-    for name in ["grapevine.db", "grapevine.db-wal"] {
-        let (file, away) = (app.dir.join(name), app.dir.join("away"));
-        fs::rename(&file, &away).unwrap();
-        for replace in [false, true] {
-            if replace {
-                fs::copy(&away, &file).unwrap();
-            }
-            let upload = app.request_as("alice", Method::POST, "/files").multipart(form("uploaded", "a", "late"));
-            assert_problem(upload.send().await.unwrap(), 503, "catalogue-displaced").await;
-            eventually("the condition is raised", async || {
-                conditions(&app).await == (false, vec!["catalogue_displaced".to_owned()])
-            })
-            .await;
-            let path = format!("/files/{}", kept.id);
-            assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "kept");
-        }
-        // Moving the original file back recovers without loss.
-        fs::rename(&away, &file).unwrap();
-        eventually("the condition clears", async || conditions(&app).await == (true, vec![])).await;
-        app.upload("alice", name, name).await;
-    }
-    app.state.store.close(TIMEOUT).await;
-    let store = open(&app.dir).await.unwrap();
-    assert_eq!(store.list("alice".parse().unwrap(), None, 10).await.unwrap().len(), 3);
-}
-
-#[tokio::test]
-async fn removing_lock_file_does_not_admit_a_second_server() {
-    let dir = tempfile::tempdir().unwrap();
-    let args = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
-    let server = Process::start(&args);
-    server.wait_for_log(Line::Ready(None));
-    fs::remove_file(dir.path().join("lock")).unwrap();
-    server.wait_for_log("lock file moved or replaced: ");
-    let (code, output) = grapevine(&args);
-    assert!(code == 2 && output.contains("in use"), "{code}: {output}");
-    assert!(server.terminate().success());
 }
 
 #[tokio::test]
@@ -327,4 +259,76 @@ async fn stale_reader_does_not_mark_repaired_blob_corrupt() {
     assert!(blocks.last().unwrap().is_err());
     assert_eq!(conditions(&app).await, (true, vec![]));
     assert_eq!(app.get("alice", &format!("/files/{}", file.id)).await.bytes().await.unwrap(), bytes);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_start_preserves_mismatched_wal() {
+        let (dir, old) = crashed().await;
+        let (catalogue, log) = (dir.path().join("grapevine.db"), dir.path().join("grapevine.db-wal"));
+        let (right, written) = (fs::read(&catalogue).unwrap(), fs::read(&log).unwrap());
+        fs::write(&catalogue, &old).unwrap();
+        for _ in 0..2 {
+            let opened = open(dir.path()).await;
+            assert!(matches!(opened, Err(StoreError::DamagedCatalogue { .. })), "{opened:?}");
+            let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
+            assert_eq!(code, 1, "{output}");
+            assert!(fs::read(&catalogue).unwrap() == old && fs::read(&log).unwrap() == written);
+        }
+        // `SQLite` would delete the WAL of an empty database file.
+        fs::write(&catalogue, "").unwrap();
+        let opened = open(dir.path()).await;
+        assert!(matches!(opened, Err(StoreError::EmptyCatalogue { .. })), "{opened:?}");
+        let (code, output) = grapevine(&["fsck", "--data-dir", dir.path().to_str().unwrap()]);
+        assert!(code == 1 && output.contains("a write-ahead log exists"), "{output}");
+        assert!(fs::read(&log).unwrap() == written);
+        fs::write(&catalogue, right).unwrap();
+        let store = open(dir.path()).await.unwrap();
+        assert_eq!(store.list("alice".parse().unwrap(), None, 500).await.unwrap().len(), 103);
+    }
+
+    #[tokio::test]
+    async fn displaced_catalogue_blocks_writes_and_is_reported() {
+        let app = App::start().await;
+        let kept = app.upload("alice", "a", "kept").await;
+        for name in ["grapevine.db", "grapevine.db-wal"] {
+            let (file, away) = (app.dir.join(name), app.dir.join("away"));
+            fs::rename(&file, &away).unwrap();
+            for replace in [false, true] {
+                if replace {
+                    fs::copy(&away, &file).unwrap();
+                }
+                let upload = app.request_as("alice", Method::POST, "/files").multipart(form("uploaded", "a", "late"));
+                assert_problem(upload.send().await.unwrap(), 503, "catalogue-displaced").await;
+                eventually("the condition is raised", async || {
+                    conditions(&app).await == (false, vec!["catalogue_displaced".to_owned()])
+                })
+                .await;
+                let path = format!("/files/{}", kept.id);
+                assert_eq!(app.get("alice", &path).await.text().await.unwrap(), "kept");
+            }
+            // Moving the original file back recovers without loss.
+            fs::rename(&away, &file).unwrap();
+            eventually("the condition clears", async || conditions(&app).await == (true, vec![])).await;
+            app.upload("alice", name, name).await;
+        }
+        app.state.store.close(TIMEOUT).await;
+        let store = open(&app.dir).await.unwrap();
+        assert_eq!(store.list("alice".parse().unwrap(), None, 10).await.unwrap().len(), 3);
+    }
+
+    #[tokio::test]
+    async fn removing_lock_file_does_not_admit_a_second_server() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = ["serve", "--port", "0", "--peers", "0", "--data-dir", dir.path().to_str().unwrap()];
+        let server = Process::start(&args);
+        server.wait_for_log(Line::Ready(None));
+        fs::remove_file(dir.path().join("lock")).unwrap();
+        server.wait_for_log("lock file moved or replaced: ");
+        let (code, output) = grapevine(&args);
+        assert!(code == 2 && output.contains("in use"), "{code}: {output}");
+        assert!(server.terminate().success());
+    }
 }

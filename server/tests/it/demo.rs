@@ -79,57 +79,6 @@ async fn machines_serve_the_site_receive_other_files_and_keep_a_push_across_a_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn site_serves_nothing_outside_its_release_and_runs_no_scripts() {
-    require(&["curl"]);
-    let (fleet, _) = start(1).await;
-    let workspace = workspace(&fleet, "<script></script>");
-    workspace.write("secret", "secret");
-    workspace.write("site/my page", "mine");
-    std::os::unix::fs::symlink(workspace.path("secret"), workspace.path("site/link")).unwrap();
-    push(&workspace, "--now --wait 1m");
-    let site = site(&fleet, "web-1").await;
-    let response = reqwest::get(&site).await.unwrap();
-    assert!(response.headers()["content-security-policy"].to_str().unwrap().starts_with("default-src 'none'"));
-    assert_eq!(fetch(&format!("{site}link")).await, None);
-    assert_eq!(fetch(&format!("{site}my%20page")).await.as_deref(), Some("mine"));
-    let escape = format!("{site}{}{}", "../".repeat(20), workspace.path("secret").display());
-    let output = Command::new("curl").args(["-s", "--path-as-is", &escape]).output().unwrap();
-    assert_eq!(output.stdout, b"not found\n");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn site_refuses_a_foreign_host() {
-    let (fleet, _) = start(1).await;
-    let site = site(&fleet, "web-1").await;
-    for (host, status) in [("localhost:8080", 200), ("other.example", 403), ("127.0.0.1.example", 403)] {
-        let response = Client::new().get(&site).header("host", host).send().await.unwrap();
-        assert_eq!(response.status().as_u16(), status, "{host}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn machine_killed_in_its_trial_aborts_the_rollout_which_a_retry_completes() {
-    let (fleet, path) = start(2).await;
-    push(&workspace(&fleet, "second"), "-m Second");
-    let is_trying = |release: &ReleaseOut| release.count(ReleaseState::Trying) == 1;
-    let machines = fleet.wait_for(&path, is_trying).await.machines;
-    let [canary, other] = [site(&fleet, &machines[0].name).await, site(&fleet, &machines[1].name).await];
-    fleet.act(&machines[0].id.to_string(), "kill").await;
-    let release = fleet.wait_for(&path, |it: &ReleaseOut| it.count(ReleaseState::Offline) == 1).await;
-    assert_eq!(release.stages.map(|stages| (stages.state, stages.stage)), Some((StagesState::Running, 1)));
-    assert_eq!(fetch(&canary).await, None);
-    fleet.wait_for(&path, |it: &ReleaseOut| it.open_stages().is_none()).await;
-    assert!(fetch(&other).await.unwrap().contains("the first release"));
-
-    fleet.act(&machines[0].id.to_string(), "rejoin").await;
-    let is_back = async || fetch(&canary).await.is_some_and(|page| page.contains("the first release"));
-    eventually("the canary has reverted", is_back).await;
-    wait_until_live(&fleet, 2, 1).await;
-    assert_eq!(fleet.post(&path.replace("release", "retry")).await.status(), StatusCode::ACCEPTED);
-    wait_until_live(&fleet, 2, 2).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn demonstration_is_left_out_of_a_server_that_others_can_use() {
     let with_accounts = tempfile::tempdir().unwrap();
     add_user_with_token(with_accounts.path(), "ann", UserRole::Admin);
@@ -175,39 +124,95 @@ fn without_linux() -> Command {
     command
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn push_deployment_and_pull_work_without_linux_calls_or_proc() {
-    let mut fleet = Fleet::open(2, &[]);
-    fleet.user = "demo";
-    fleet.server.stop();
-    let port = |addr: &str| addr.rsplit(':').next().unwrap().to_owned();
-    let mut serve = without_linux();
-    serve.args(["serve", "--demo", "--peers", "2", "--data-dir"]).arg(fleet.server.dir());
-    let server = Process::start_via(serve, &["--port", &port(&fleet.url), "--peer-port", &port(&fleet.server.addr)]);
-    server.wait_for_log(READY);
-    wait_until_live(&fleet, 2, 1).await;
+mod slow {
+    use super::*;
 
-    let workspace = workspace(&fleet, "second");
-    let run = |args: &str| {
-        let mut client = without_linux();
-        client.args(args.split(' ')).args(["--user", "demo"]).current_dir(workspace.path(""));
-        client.env("GRAPEVINE_URL", &fleet.url).env("XDG_CACHE_HOME", workspace.path("cache"));
-        let output = client.output().unwrap();
-        assert!(output.status.success(), "{args}: {output:?}");
-    };
-
-    // The second push shares chunks with the first.
-    let mut text: String = (0..400_000).map(|number: u32| number.to_string()).collect();
-    for _ in 0..2 {
-        text.push('!');
-        workspace.write("site/large", &text);
-        run("push site --now --wait 1m");
-        let url = site(&fleet, "web-2").await + "large";
-        assert!(fetch(&url).await.is_some_and(|served| served == text));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn site_serves_nothing_outside_its_release_and_runs_no_scripts() {
+        require(&["curl"]);
+        let (fleet, _) = start(1).await;
+        let workspace = workspace(&fleet, "<script></script>");
+        workspace.write("secret", "secret");
+        workspace.write("site/my page", "mine");
+        std::os::unix::fs::symlink(workspace.path("secret"), workspace.path("site/link")).unwrap();
+        push(&workspace, "--now --wait 1m");
+        let site = site(&fleet, "web-1").await;
+        let response = reqwest::get(&site).await.unwrap();
+        assert!(response.headers()["content-security-policy"].to_str().unwrap().starts_with("default-src 'none'"));
+        assert_eq!(fetch(&format!("{site}link")).await, None);
+        assert_eq!(fetch(&format!("{site}my%20page")).await.as_deref(), Some("mine"));
+        let escape = format!("{site}{}{}", "../".repeat(20), workspace.path("secret").display());
+        let output = Command::new("curl").args(["-s", "--path-as-is", &escape]).output().unwrap();
+        assert_eq!(output.stdout, b"not found\n");
     }
 
-    run("push site/large");
-    run("pull large file");
-    run("pull site tree");
-    assert!(workspace.read("file") == text && workspace.read("tree/large") == text);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn site_refuses_a_foreign_host() {
+        let (fleet, _) = start(1).await;
+        let site = site(&fleet, "web-1").await;
+        for (host, status) in [("localhost:8080", 200), ("other.example", 403), ("127.0.0.1.example", 403)] {
+            let response = Client::new().get(&site).header("host", host).send().await.unwrap();
+            assert_eq!(response.status().as_u16(), status, "{host}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn machine_killed_in_its_trial_aborts_the_rollout_which_a_retry_completes() {
+        let (fleet, path) = start(2).await;
+        push(&workspace(&fleet, "second"), "-m Second");
+        let is_trying = |release: &ReleaseOut| release.count(ReleaseState::Trying) == 1;
+        let machines = fleet.wait_for(&path, is_trying).await.machines;
+        let [canary, other] = [site(&fleet, &machines[0].name).await, site(&fleet, &machines[1].name).await];
+        fleet.act(&machines[0].id.to_string(), "kill").await;
+        let release = fleet.wait_for(&path, |it: &ReleaseOut| it.count(ReleaseState::Offline) == 1).await;
+        assert_eq!(release.stages.map(|stages| (stages.state, stages.stage)), Some((StagesState::Running, 1)));
+        assert_eq!(fetch(&canary).await, None);
+        fleet.wait_for(&path, |it: &ReleaseOut| it.open_stages().is_none()).await;
+        assert!(fetch(&other).await.unwrap().contains("the first release"));
+
+        fleet.act(&machines[0].id.to_string(), "rejoin").await;
+        let is_back = async || fetch(&canary).await.is_some_and(|page| page.contains("the first release"));
+        eventually("the canary has reverted", is_back).await;
+        wait_until_live(&fleet, 2, 1).await;
+        assert_eq!(fleet.post(&path.replace("release", "retry")).await.status(), StatusCode::ACCEPTED);
+        wait_until_live(&fleet, 2, 2).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn push_deployment_and_pull_work_without_linux_calls_or_proc() {
+        let mut fleet = Fleet::open(2, &[]);
+        fleet.user = "demo";
+        fleet.server.stop();
+        let port = |addr: &str| addr.rsplit(':').next().unwrap().to_owned();
+        let mut serve = without_linux();
+        serve.args(["serve", "--demo", "--peers", "2", "--data-dir"]).arg(fleet.server.dir());
+        let server =
+            Process::start_via(serve, &["--port", &port(&fleet.url), "--peer-port", &port(&fleet.server.addr)]);
+        server.wait_for_log(READY);
+        wait_until_live(&fleet, 2, 1).await;
+
+        let workspace = workspace(&fleet, "second");
+        let run = |args: &str| {
+            let mut client = without_linux();
+            client.args(args.split(' ')).args(["--user", "demo"]).current_dir(workspace.path(""));
+            client.env("GRAPEVINE_URL", &fleet.url).env("XDG_CACHE_HOME", workspace.path("cache"));
+            let output = client.output().unwrap();
+            assert!(output.status.success(), "{args}: {output:?}");
+        };
+
+        // The second push shares chunks with the first.
+        let mut text: String = (0..400_000).map(|number: u32| number.to_string()).collect();
+        for _ in 0..2 {
+            text.push('!');
+            workspace.write("site/large", &text);
+            run("push site --now --wait 1m");
+            let url = site(&fleet, "web-2").await + "large";
+            assert!(fetch(&url).await.is_some_and(|served| served == text));
+        }
+
+        run("push site/large");
+        run("pull large file");
+        run("pull site tree");
+        assert!(workspace.read("file") == text && workspace.read("tree/large") == text);
+    }
 }

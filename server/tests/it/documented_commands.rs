@@ -72,28 +72,6 @@ fn shell_lines(page: &str) -> Vec<(String, bool)> {
 }
 
 #[test]
-fn every_command_in_the_manual_parses() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let config = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&config, CONFIG).unwrap();
-    let guides = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-    let guides = guides.filter(|path| path.extension().is_some_and(|it| it == "md") && !path.ends_with(NOT_A_GUIDE));
-    let mut checked = 0;
-    let mut invalid = Vec::new();
-    for page in guides.chain(["README.md", "CONTRIBUTING.md"].map(|name| root.join(name))) {
-        for (line, is_prose) in shell_lines(&fs::read_to_string(&page).unwrap()) {
-            let Some(args) = arguments(&line) else { continue };
-            checked += 1;
-            if let Err(error) = check(&args, is_prose, config.path()) {
-                invalid.push(format!("{}: `{}`: {error}", page.display(), line.trim()));
-            }
-        }
-    }
-    assert!(checked > 200, "found only {checked} commands");
-    assert!(invalid.is_empty(), "{}", invalid.join("\n"));
-}
-
-#[test]
 fn invalid_commands_are_found() {
     let page = "Run `grapevine psuh` or `grapevine push`.\n```sh\nsudo grapevine peer \\\n  --zone a # no port\n\
                 TOKEN=$(grapevine token create ci)\ngrapevine push a --min 3 | tee log\n```";
@@ -101,4 +79,31 @@ fn invalid_commands_are_found() {
         |(line, is_prose): &(String, bool)| check(&arguments(line).unwrap(), *is_prose, Path::new("")).is_ok();
     let commands = shell_lines(page).into_iter().filter(|(line, _)| line.contains("grapevine"));
     assert_eq!(commands.map(|line| is_valid(&line)).collect::<Vec<_>>(), [false, true, false, true, false]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_command_in_the_manual_parses() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+        let config = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&config, CONFIG).unwrap();
+        let guides = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
+        let guides =
+            guides.filter(|path| path.extension().is_some_and(|it| it == "md") && !path.ends_with(NOT_A_GUIDE));
+        let mut checked = 0;
+        let mut invalid = Vec::new();
+        for page in guides.chain(["README.md", "CONTRIBUTING.md"].map(|name| root.join(name))) {
+            for (line, is_prose) in shell_lines(&fs::read_to_string(&page).unwrap()) {
+                let Some(args) = arguments(&line) else { continue };
+                checked += 1;
+                if let Err(error) = check(&args, is_prose, config.path()) {
+                    invalid.push(format!("{}: `{}`: {error}", page.display(), line.trim()));
+                }
+            }
+        }
+        assert!(checked > 200, "found only {checked} commands");
+        assert!(invalid.is_empty(), "{}", invalid.join("\n"));
+    }
 }

@@ -201,36 +201,6 @@ fn databases(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn graceful_shutdown_checkpoints_all_databases() {
-    let dir = tempfile::tempdir().unwrap();
-    let (server, url) = serve(dir.path());
-    let client = reqwest::Client::new();
-    for n in 0..30 {
-        let form = crate::support::app::form("uploaded", &n.to_string(), n.to_string());
-        let response = client.post(format!("{url}/files")).header("x-user-id", "alice").multipart(form).send().await;
-        assert_eq!(response.unwrap().status(), 201);
-    }
-    server.wait_for_log_count("event applied", 60, grapevine_testbed::wait::TIMEOUT);
-    assert!(server.terminate().success());
-    for database in databases(dir.path()) {
-        assert!(database.exists());
-        let log = PathBuf::from(format!("{}-wal", database.display()));
-        assert!(fs::metadata(&log).is_ok_and(|log| log.len() == 0) || !log.exists(), "{}", log.display());
-    }
-    // A corrupt peer database is quarantined, and that peer resyncs from the other.
-    fs::write(dir.path().join("peers/2/peer.sqlite"), vec![7; 20_000]).unwrap();
-    let (server, url) = serve(dir.path());
-    let ready: Value = client.get(format!("{url}/ready")).send().await.unwrap().json().await.unwrap();
-    assert_eq!((&ready["ready"], &ready["conditions"][0]["name"]), (&true.into(), &"damaged_peer_state".into()));
-    assert!(dir.path().join("peers/2/peer.sqlite.damaged-1").exists());
-    server.wait_for_log_count("event applied", 30, grapevine_testbed::wait::TIMEOUT);
-    let files: Value =
-        client.get(format!("{url}/files")).header("x-user-id", "alice").send().await.unwrap().json().await.unwrap();
-    assert_eq!(files.as_array().unwrap().len(), 30);
-    assert!(server.terminate().success());
-}
-
-#[tokio::test]
 async fn corrupt_blob_is_never_served_and_reupload_repairs_it() {
     let app = App::start().await;
     let corrupt = |bytes: &[u8]| {
@@ -409,4 +379,39 @@ async fn republish_queues_latest_versions_again() {
     assert_problem(post("until=x").await.unwrap(), 422, "invalid").await;
     let nobody = tokio::task::spawn_blocking(|| grapevine(&["republish", "ftp://127.0.0.1:1"])).await.unwrap();
     assert_eq!(nobody.0, 2);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn graceful_shutdown_checkpoints_all_databases() {
+        let dir = tempfile::tempdir().unwrap();
+        let (server, url) = serve(dir.path());
+        let client = reqwest::Client::new();
+        for n in 0..30 {
+            let form = crate::support::app::form("uploaded", &n.to_string(), n.to_string());
+            let response =
+                client.post(format!("{url}/files")).header("x-user-id", "alice").multipart(form).send().await;
+            assert_eq!(response.unwrap().status(), 201);
+        }
+        server.wait_for_log_count("event applied", 60, grapevine_testbed::wait::TIMEOUT);
+        assert!(server.terminate().success());
+        for database in databases(dir.path()) {
+            assert!(database.exists());
+            let log = PathBuf::from(format!("{}-wal", database.display()));
+            assert!(fs::metadata(&log).is_ok_and(|log| log.len() == 0) || !log.exists(), "{}", log.display());
+        }
+        // A corrupt peer database is quarantined, and that peer resyncs from the other.
+        fs::write(dir.path().join("peers/2/peer.sqlite"), vec![7; 20_000]).unwrap();
+        let (server, url) = serve(dir.path());
+        let ready: Value = client.get(format!("{url}/ready")).send().await.unwrap().json().await.unwrap();
+        assert_eq!((&ready["ready"], &ready["conditions"][0]["name"]), (&true.into(), &"damaged_peer_state".into()));
+        assert!(dir.path().join("peers/2/peer.sqlite.damaged-1").exists());
+        server.wait_for_log_count("event applied", 30, grapevine_testbed::wait::TIMEOUT);
+        let files: Value =
+            client.get(format!("{url}/files")).header("x-user-id", "alice").send().await.unwrap().json().await.unwrap();
+        assert_eq!(files.as_array().unwrap().len(), 30);
+        assert!(server.terminate().success());
+    }
 }

@@ -51,30 +51,6 @@ fn install_updates(peer: &Node, mut updates: Vec<FileUpdate>) {
     }
 }
 
-#[tokio::test]
-async fn inherited_files_reach_peers_whatever_the_former_origin() {
-    for was_migrated in [false, true] {
-        let mut fleet = Fleet::open(0, &[]);
-        let export = tempfile::tempdir().unwrap();
-        let mut peer = fleet.peer("web", &["--export", export.path().to_str().unwrap()]);
-        peer.stop();
-        install_updates(&peer, install_catalogue(&mut fleet.server));
-        if was_migrated {
-            // Without the former origin, the server migrates as 0.1.0 did: new manifests, unchanged timestamps.
-            catalogue(fleet.server.dir()).execute("UPDATE meta SET key = 'hidden' WHERE key = 'node'", []).unwrap();
-            fleet.server.restart();
-            fleet.server.process().wait_for_log("built manifests for existing blobs");
-            fleet.server.stop();
-            catalogue(fleet.server.dir()).execute("UPDATE meta SET key = 'node' WHERE key = 'hidden'", []).unwrap();
-        }
-        fleet.server.restart();
-        peer.restart();
-        let file: FileOut = fleet.get(&format!("{FILE}/meta")).await;
-        fleet.wait_for_states(&file, &[("web", RolloutState::Done)]).await;
-        assert_eq!(fs::read_to_string(export.path().join("alice/a.txt")).unwrap(), "two");
-    }
-}
-
 async fn downloadable_versions(fleet: &Fleet, file: &FileOut) -> Vec<u64> {
     let mut versions = Vec::new();
     for version in 1..=file.version {
@@ -128,4 +104,32 @@ async fn server_explains_a_watch_that_keeps_reconnecting() {
         socket.next().await.unwrap().unwrap();
     }
     fleet.server.process().wait_for_log("reads stream format 1, not 8");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn inherited_files_reach_peers_whatever_the_former_origin() {
+        for was_migrated in [false, true] {
+            let mut fleet = Fleet::open(0, &[]);
+            let export = tempfile::tempdir().unwrap();
+            let mut peer = fleet.peer("web", &["--export", export.path().to_str().unwrap()]);
+            peer.stop();
+            install_updates(&peer, install_catalogue(&mut fleet.server));
+            if was_migrated {
+                // Without the former origin, the server migrates as 0.1.0 did: new manifests, unchanged timestamps.
+                catalogue(fleet.server.dir()).execute("UPDATE meta SET key = 'hidden' WHERE key = 'node'", []).unwrap();
+                fleet.server.restart();
+                fleet.server.process().wait_for_log("built manifests for existing blobs");
+                fleet.server.stop();
+                catalogue(fleet.server.dir()).execute("UPDATE meta SET key = 'node' WHERE key = 'hidden'", []).unwrap();
+            }
+            fleet.server.restart();
+            peer.restart();
+            let file: FileOut = fleet.get(&format!("{FILE}/meta")).await;
+            fleet.wait_for_states(&file, &[("web", RolloutState::Done)]).await;
+            assert_eq!(fs::read_to_string(export.path().join("alice/a.txt")).unwrap(), "two");
+        }
+    }
 }

@@ -39,31 +39,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SECRETS: [&str; 6] = ["guest", "PLAIN", "AMQP", "confidential", "GET /ws", "POST /republish"];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn amqps_traffic_is_encrypted() {
-    let (ours, theirs) = (TestCa::new(), TestCa::new());
-    let rabbit = Rabbit::start_encrypted(&ours.cert(), &ours.key()).await;
-    let recorder = Proxy::recording(rabbit.encrypted_port());
-    let broker = |authority: &TestCa, port| broker(authority, "amqps", port);
-    publish_secret(&broker(&ours, recorder.port)).await;
-    assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
-    for secret in SECRETS {
-        assert!(!recorder.contains(secret), "{secret} was sent in plaintext");
-    }
-
-    let stranger = broker(&theirs, recorder.port).publisher().await.unwrap_err();
-    let reason = explain(&stranger);
-    assert!(reason.contains("TLS handshake with localhost failed: ") && reason.contains("--ca-file"), "{reason}");
-    let nobody = Amqp::new(&url("amqps", recorder.port), "secret").unwrap().publisher().await.unwrap_err();
-    assert!(explain(&nobody).contains("requires trusted CA certificates"), "{nobody}");
-    let in_the_clear = Proxy::recording(rabbit.port());
-    let plain = explain(&broker(&ours, in_the_clear.port).publisher().await.unwrap_err());
-    assert!(plain.contains("TLS handshake with localhost failed: "), "{plain}");
-    assert!(!in_the_clear.contains("guest"), "the client fell back to plaintext");
-    publish_secret(&Amqp::new(&url("amqp", in_the_clear.port), "secret").unwrap()).await;
-    assert!(SECRETS[..4].iter().all(|secret| in_the_clear.contains(secret)), "the control run must expose the secrets");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn abandoned_broker_handshake_releases_its_connection() {
     let (authority, tasks) = (TestCa::new(), Tasks::default());
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
@@ -82,28 +57,6 @@ async fn abandoned_broker_handshake_releases_its_connection() {
         };
         let closed = timeout(TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
         assert!(closed.is_ok(), "the {scheme} connection, and with it lapin's thread, was leaked");
-    }
-    tasks.shut_down(TIMEOUT).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn https_traffic_is_encrypted() {
-    let (app, authority, tasks) = (App::start().await, TestCa::new(), Tasks::default());
-    let front = authority.start_tls_proxy(app.address, &tasks).await;
-    let recorder = Proxy::recording(front);
-    let url = format!("https://localhost:{}", recorder.port);
-    let printed = CapturedOutput::default();
-    let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
-    tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
-    eventually("the overview is printed", async || printed.text().contains("0 local peers running")).await;
-    let mut out = printed.clone();
-    let again = Proxy::recording(authority.start_tls_proxy(app.address, &tasks).await);
-    let url = format!("https://localhost:{}", again.port);
-    republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
-    assert!(printed.text().contains("0 versions queued for republishing"));
-    for recorder in [recorder, again] {
-        assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
-        assert!(SECRETS.iter().all(|secret| !recorder.contains(secret)));
     }
     tasks.shut_down(TIMEOUT).await;
 }
@@ -164,35 +117,6 @@ async fn https_certificate_is_reloaded_without_restart() {
     assert!(send_request("https", &second).await.is_err() && send_request("http", &first).await.is_err());
     present(&second);
     send_request("https", &second).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn self_signed_certificate_is_persistent_and_can_be_trusted() {
-    let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-    let (port_arg, data) = (port.to_string(), dir.path().to_str().unwrap());
-    let args =
-        ["serve", "--tls-self-signed", "--port", &port_arg, "--peers", "0", "--peer-port", "0", "--data-dir", data];
-    let mut made = None;
-    for _ in 0..2 {
-        let server = Process::start(&args);
-        server.wait_for_log(format!("open https://127.0.0.1:{port}/ui/"));
-        let certificate = dir.path().join("tls.crt");
-        let curl = |more: &[&str]| {
-            let url = format!("https://localhost:{port}/health");
-            std::process::Command::new(program("curl"))
-                .args(["-sS", "--max-time", "30"])
-                .args(more)
-                .arg(url)
-                .output()
-                .unwrap()
-        };
-        let trusted = curl(&["--cacert", certificate.to_str().unwrap()]);
-        assert!(trusted.status.success(), "{}", String::from_utf8_lossy(&trusted.stderr));
-        assert!(!curl(&[]).status.success(), "curl accepted the certificate without --cacert");
-        let now = std::fs::read(certificate).unwrap();
-        assert_eq!(*made.get_or_insert_with(|| now.clone()), now);
-        assert!(server.terminate().success());
-    }
 }
 
 fn url(scheme: &str, port: u16) -> String {
@@ -307,5 +231,88 @@ impl Write for CapturedOutput {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn amqps_traffic_is_encrypted() {
+        let (ours, theirs) = (TestCa::new(), TestCa::new());
+        let rabbit = Rabbit::start_encrypted(&ours.cert(), &ours.key()).await;
+        let recorder = Proxy::recording(rabbit.encrypted_port());
+        let broker = |authority: &TestCa, port| broker(authority, "amqps", port);
+        publish_secret(&broker(&ours, recorder.port)).await;
+        assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
+        for secret in SECRETS {
+            assert!(!recorder.contains(secret), "{secret} was sent in plaintext");
+        }
+
+        let stranger = broker(&theirs, recorder.port).publisher().await.unwrap_err();
+        let reason = explain(&stranger);
+        assert!(reason.contains("TLS handshake with localhost failed: ") && reason.contains("--ca-file"), "{reason}");
+        let nobody = Amqp::new(&url("amqps", recorder.port), "secret").unwrap().publisher().await.unwrap_err();
+        assert!(explain(&nobody).contains("requires trusted CA certificates"), "{nobody}");
+        let in_the_clear = Proxy::recording(rabbit.port());
+        let plain = explain(&broker(&ours, in_the_clear.port).publisher().await.unwrap_err());
+        assert!(plain.contains("TLS handshake with localhost failed: "), "{plain}");
+        assert!(!in_the_clear.contains("guest"), "the client fell back to plaintext");
+        publish_secret(&Amqp::new(&url("amqp", in_the_clear.port), "secret").unwrap()).await;
+        assert!(
+            SECRETS[..4].iter().all(|secret| in_the_clear.contains(secret)),
+            "the control run must expose the secrets"
+        );
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn https_traffic_is_encrypted() {
+        let (app, authority, tasks) = (App::start().await, TestCa::new(), Tasks::default());
+        let front = authority.start_tls_proxy(app.address, &tasks).await;
+        let recorder = Proxy::recording(front);
+        let url = format!("https://localhost:{}", recorder.port);
+        let printed = CapturedOutput::default();
+        let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
+        tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
+        eventually("the overview is printed", async || printed.text().contains("0 local peers running")).await;
+        let mut out = printed.clone();
+        let again = Proxy::recording(authority.start_tls_proxy(app.address, &tasks).await);
+        let url = format!("https://localhost:{}", again.port);
+        republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
+        assert!(printed.text().contains("0 versions queued for republishing"));
+        for recorder in [recorder, again] {
+            assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
+            assert!(SECRETS.iter().all(|secret| !recorder.contains(secret)));
+        }
+        tasks.shut_down(TIMEOUT).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn self_signed_certificate_is_persistent_and_can_be_trusted() {
+        let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
+        let (port_arg, data) = (port.to_string(), dir.path().to_str().unwrap());
+        let args =
+            ["serve", "--tls-self-signed", "--port", &port_arg, "--peers", "0", "--peer-port", "0", "--data-dir", data];
+        let mut made = None;
+        for _ in 0..2 {
+            let server = Process::start(&args);
+            server.wait_for_log(format!("open https://127.0.0.1:{port}/ui/"));
+            let certificate = dir.path().join("tls.crt");
+            let curl = |more: &[&str]| {
+                let url = format!("https://localhost:{port}/health");
+                std::process::Command::new(program("curl"))
+                    .args(["-sS", "--max-time", "30"])
+                    .args(more)
+                    .arg(url)
+                    .output()
+                    .unwrap()
+            };
+            let trusted = curl(&["--cacert", certificate.to_str().unwrap()]);
+            assert!(trusted.status.success(), "{}", String::from_utf8_lossy(&trusted.stderr));
+            assert!(!curl(&[]).status.success(), "curl accepted the certificate without --cacert");
+            let now = std::fs::read(certificate).unwrap();
+            assert_eq!(*made.get_or_insert_with(|| now.clone()), now);
+            assert!(server.terminate().success());
+        }
     }
 }

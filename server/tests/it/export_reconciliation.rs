@@ -92,32 +92,6 @@ async fn filter_selects_by_name_and_keeps_earlier_exports() {
     wait_for_files(dir.path(), &["a.conf=3"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn local_edit_fails_the_rollout_until_the_file_is_restored() {
-    let (fleet, dir) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
-    let peer = exporter(&fleet, dir.path(), &[]);
-    let file = done(&fleet, fleet.upload("a", b"1").await).await;
-    let has_drifted = |machines: &[MachineOut]| {
-        let mut conditions = machines.iter().flat_map(|machine| &machine.conditions);
-        conditions.any(|condition| condition.name == "export_drift" && condition.detail.contains("alice/a"))
-    };
-    fs::write(dir.path().join("alice/a"), "edit").unwrap();
-    fleet.wait_for_machines(has_drifted).await;
-    peer.process().wait_for_log("alice/a was modified locally");
-    wait_for_files(dir.path(), &["a=edit"]).await;
-    let rollout = fleet.wait_for_states(&file, &[("web", RolloutState::Failed)]).await;
-    assert!(format!("{rollout:?}").contains("default owner and permissions"), "{rollout:?}");
-    fs::remove_file(dir.path().join("alice/a")).unwrap();
-    fleet.wait_for_machines(|machines| !has_drifted(machines)).await;
-    wait_for_files(dir.path(), &["a=1"]).await;
-    let file = done(&fleet, file).await;
-    for (content, state) in [("edit", RolloutState::Failed), ("1", RolloutState::Done)] {
-        fs::write(dir.path().join("alice/a"), content).unwrap();
-        fleet.wait_for_states(&file, &[("web", state)]).await;
-    }
-    assert_eq!(peer.process().count("permissions; retrying"), 0);
-}
-
 #[test]
 fn unusable_export_directory_is_a_usage_error() {
     let dir = tempfile::tempdir().unwrap();
@@ -161,51 +135,81 @@ async fn new_versions_and_renames_keep_owner_mode_and_attributes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn file_that_does_not_fit_fails_alone_until_space_is_freed() {
-    let Some(disk) = small_disk(4) else { return };
-    let fleet = Fleet::cluster(0, &[]);
-    let _peer = exporter(&fleet, &disk, &["--keep-free", "2MiB"]);
-    fs::write(disk.join("ballast"), vec![1; 3 << 19]).unwrap();
-    let big = fleet.upload("big", &vec![b'x'; 1 << 20]).await;
-    let rollout = fleet.wait_for_states(&big, &[("web", RolloutState::Failed)]).await;
-    assert!(format!("{rollout:?}").contains("alice/big: not enough disk space"), "{rollout:?}");
-    assert!(format!("{rollout:?}").contains("after subtracting --keep-free"), "{rollout:?}");
-    fleet.upload("small", b"1").await;
-    wait_for_files(&disk, &["small=1"]).await;
-    fs::remove_file(disk.join("ballast")).unwrap();
-    done(&fleet, big).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn disk_catches_up_when_it_is_mounted_again() {
-    let Some(disk) = small_disk(4) else { return };
-    let (fleet, dir) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
-    let (hook, out) = (logging_hook(dir.path()), dir.path().join("out"));
-    let mount = || assert!(Command::new("mount").arg("--bind").args([&disk, &out]).status().unwrap().success());
-    let unmount = || assert!(Command::new("umount").arg("--lazy").arg(&out).status().unwrap().success());
-    fs::create_dir(&out).unwrap();
-    mount();
-    let mut peer = exporter(&fleet, &out, &["--on-held", &hook]);
-    let obsolete = done(&fleet, fleet.upload("obsolete", b"0").await).await;
-    let file = done(&fleet, fleet.upload("a", b"1").await).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn local_edit_fails_the_rollout_until_the_file_is_restored() {
+        let (fleet, dir) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
+        let peer = exporter(&fleet, dir.path(), &[]);
+        let file = done(&fleet, fleet.upload("a", b"1").await).await;
+        let has_drifted = |machines: &[MachineOut]| {
+            let mut conditions = machines.iter().flat_map(|machine| &machine.conditions);
+            conditions.any(|condition| condition.name == "export_drift" && condition.detail.contains("alice/a"))
+        };
+        fs::write(dir.path().join("alice/a"), "edit").unwrap();
+        fleet.wait_for_machines(has_drifted).await;
+        peer.process().wait_for_log("alice/a was modified locally");
+        wait_for_files(dir.path(), &["a=edit"]).await;
+        let rollout = fleet.wait_for_states(&file, &[("web", RolloutState::Failed)]).await;
+        assert!(format!("{rollout:?}").contains("default owner and permissions"), "{rollout:?}");
+        fs::remove_file(dir.path().join("alice/a")).unwrap();
+        fleet.wait_for_machines(|machines| !has_drifted(machines)).await;
+        wait_for_files(dir.path(), &["a=1"]).await;
+        let file = done(&fleet, file).await;
+        for (content, state) in [("edit", RolloutState::Failed), ("1", RolloutState::Done)] {
+            fs::write(dir.path().join("alice/a"), content).unwrap();
+            fleet.wait_for_states(&file, &[("web", state)]).await;
+        }
+        assert_eq!(peer.process().count("permissions; retrying"), 0);
+    }
 
-    peer.stop();
-    unmount();
-    peer.restart();
-    peer.process().wait_for_log("is a different directory than before");
-    delete(&fleet, &obsolete).await;
-    let file = done(&fleet, fleet.replace(&file, b"2").await).await;
-    mount();
-    wait_for_files(&disk, &["a=2"]).await;
-    wait_for_hook_log(&hook, "0122").await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn file_that_does_not_fit_fails_alone_until_space_is_freed() {
+        let Some(disk) = small_disk(4) else { return };
+        let fleet = Fleet::cluster(0, &[]);
+        let _peer = exporter(&fleet, &disk, &["--keep-free", "2MiB"]);
+        fs::write(disk.join("ballast"), vec![1; 3 << 19]).unwrap();
+        let big = fleet.upload("big", &vec![b'x'; 1 << 20]).await;
+        let rollout = fleet.wait_for_states(&big, &[("web", RolloutState::Failed)]).await;
+        assert!(format!("{rollout:?}").contains("alice/big: not enough disk space"), "{rollout:?}");
+        assert!(format!("{rollout:?}").contains("after subtracting --keep-free"), "{rollout:?}");
+        fleet.upload("small", b"1").await;
+        wait_for_files(&disk, &["small=1"]).await;
+        fs::remove_file(disk.join("ballast")).unwrap();
+        done(&fleet, big).await;
+    }
 
-    unmount();
-    done(&fleet, fleet.replace(&file, b"3").await).await;
-    peer.kill();
-    mount();
-    peer.restart();
-    wait_for_files(&disk, &["a=3"]).await;
-    wait_for_hook_log(&hook, "012233").await;
-    unmount();
+    #[tokio::test(flavor = "multi_thread")]
+    async fn disk_catches_up_when_it_is_mounted_again() {
+        let Some(disk) = small_disk(4) else { return };
+        let (fleet, dir) = (Fleet::cluster(0, &[]), tempfile::tempdir().unwrap());
+        let (hook, out) = (logging_hook(dir.path()), dir.path().join("out"));
+        let mount = || assert!(Command::new("mount").arg("--bind").args([&disk, &out]).status().unwrap().success());
+        let unmount = || assert!(Command::new("umount").arg("--lazy").arg(&out).status().unwrap().success());
+        fs::create_dir(&out).unwrap();
+        mount();
+        let mut peer = exporter(&fleet, &out, &["--on-held", &hook]);
+        let obsolete = done(&fleet, fleet.upload("obsolete", b"0").await).await;
+        let file = done(&fleet, fleet.upload("a", b"1").await).await;
+
+        peer.stop();
+        unmount();
+        peer.restart();
+        peer.process().wait_for_log("is a different directory than before");
+        delete(&fleet, &obsolete).await;
+        let file = done(&fleet, fleet.replace(&file, b"2").await).await;
+        mount();
+        wait_for_files(&disk, &["a=2"]).await;
+        wait_for_hook_log(&hook, "0122").await;
+
+        unmount();
+        done(&fleet, fleet.replace(&file, b"3").await).await;
+        peer.kill();
+        mount();
+        peer.restart();
+        wait_for_files(&disk, &["a=3"]).await;
+        wait_for_hook_log(&hook, "012233").await;
+        unmount();
+    }
 }

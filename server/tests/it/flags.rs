@@ -276,56 +276,6 @@ fn every_flag_has_help_and_a_matching_variable() {
 }
 
 #[test]
-fn every_flag_can_be_set_by_variable_and_file() {
-    for flag in flags().iter().filter(|flag| flag.name() != NOT_IN_A_FILE) {
-        let (name, sample) = (flag.full_name(), flag.sample());
-        let given = flag.read(&flag.to_args(&sample), None).unwrap_or_else(|error| panic!("{name} {sample}: {error}"));
-        let unset = flag.read(&[], None).ok();
-        assert_ne!(Some(&given), unset.as_ref(), "{name} has no effect");
-        let by_variable = flag.read(&[], Some(&sample)).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert_eq!(by_variable, given, "{name} by its variable");
-        let by_file = flag.read_with_file(&sample).unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert_eq!(by_file, given, "{name} in the file");
-        let mut when_empty = unset;
-        if name == "push --readers" {
-            // The push must say who can read the name instead.
-            let remembered = r#"empty_readers: Some("GRAPEVINE_PUSH_READERS")"#;
-            when_empty = when_empty.map(|unset| unset.replace("empty_readers: None", remembered));
-        }
-        assert_eq!(flag.read(&[], Some("")).ok(), when_empty, "{name}: an empty variable must count as unset");
-    }
-}
-
-#[test]
-fn switches_accept_common_boolean_spellings() {
-    for flag in flags().iter().filter(|flag| flag.is_switch()) {
-        let name = flag.full_name();
-        let (on, off) = (flag.read(&flag.to_args(""), None).unwrap(), flag.read(&[], None).unwrap());
-        for yes in YES {
-            assert_eq!(flag.read(&[], Some(yes)).unwrap(), on, "{name}: {yes}");
-            assert_eq!(flag.read_with_file(yes).unwrap(), on, "{name}: {yes}");
-        }
-        for no in NO {
-            assert_eq!(flag.read(&[], Some(no)).unwrap(), off, "{name}: {no}");
-            assert_eq!(flag.read_with_file(no).unwrap(), off, "{name}: {no}");
-        }
-        let refusal = flag.read(&[], Some("maybe")).unwrap_err().to_string();
-        assert!(refusal.contains(flag.variable()), "{name}: {refusal}");
-    }
-}
-
-#[test]
-fn numeric_flags_reject_invalid_values() {
-    for flag in flags().iter().filter(|flag| flag.sample().parse::<u64>().is_ok()) {
-        for wrong in ["-1", "many", "", "99999999999999999999999999"] {
-            let refusal = flag.read(&flag.to_args(wrong), None).unwrap_err().to_string();
-            let name = if flag.arg.is_positional() { flag.name().to_uppercase() } else { flag.name().to_owned() };
-            assert!(!refusal.contains('\n') && refusal.contains(&name), "{}: {refusal}", flag.full_name());
-        }
-    }
-}
-
-#[test]
 fn mistyped_notify_does_not_print_its_url() {
     let url = "https://chat.example/hooks/s3cr3t";
     for values in [&[url, url][..], &[&format!("{url},{url}")], &[&url.replace("https", "htps")]] {
@@ -344,65 +294,6 @@ fn usage_error(args: &[&str]) -> String {
     assert_eq!((output.lines().count(), done.stdout.len()), (1, 0), "{args:?}: {output}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{args:?} created files");
     output
-}
-
-#[test]
-fn invalid_flags_fail_with_one_line_before_startup() {
-    let long = "x".repeat(256);
-    let cluster = &long[..65];
-    for (args, named) in [
-        ("serve --peers 60", "--max-peers 32"),
-        ("serve --peers 4097 --max-peers 4097", "4096"),
-        ("serve --amqp-url http://me:secret@broker", "--amqp-url"),
-        ("serve --amqp-url amqp://me:secret@a/one --amqp-url amqp://b/two", "same virtual host"),
-        ("serve --database-url postgres://me:secret@127.0.0.1:9/g", "requires --blob-url"),
-        ("serve --blob-url s3://bucket", "requires --database-url"),
-        ("serve --database-url mysql://me:secret@127.0.0.1:9/g --blob-url s3://bucket", "invalid --database-url"),
-        ("serve --database-url postgres://127.0.0.1:9/g --blob-url s3://me:secret@bucket", "invalid --blob-url"),
-        ("serve --database-url postgres://127.0.0.1:80000/g --blob-url s3://bucket", "invalid --database-url"),
-        ("serve --amqp-url amqp://127.0.0.1:80000", "--amqp-url"),
-        ("migrate", "--database-url"),
-        ("serve --no-bridge", "--amqp-url"),
-        ("serve --port 9003", "--peer-port"),
-        ("serve --peer-port 65533", "would need port 65537"),
-        ("serve --host 0.0.0.0", "--allow-unauthenticated"),
-        ("serve --max-upload-bytes 0", "--max-upload-bytes"),
-        ("serve --disk-reserve-bytes 18446744073709551615", "--disk-reserve-bytes"),
-        (&format!("serve --cluster {cluster}"), "at most 64"),
-        (&format!("peer --port 9001 --cluster {cluster}"), "at most 64"),
-        (&format!("bridge --peer 127.0.0.1:9 --cluster {cluster}"), "at most 64"),
-        (&format!("bridge --peer 127.0.0.1:9 --queue {long}"), "255"),
-        ("bridge --peer 127.0.0.1:9 --amqp-url amqp:", "--amqp-url"),
-        ("bridge", "--peer"),
-        ("peer", "--port"),
-        ("peer --port 9001 --new-identity", "--data-dir"),
-        ("peer --port 65536", "65535"),
-        ("peer --port 9001 --host 0.0.0.0", "--allow-unauthenticated"),
-        ("peer --port 9001 --ui-listen 0.0.0.0:8001", "--allow-unauthenticated"),
-        ("peer --port 9001 --inject track_a:0", "--inject"),
-        ("concurrency --permits 9", "1..=8"),
-        ("concurrency --race-ms 2001", "1..=2000"),
-        ("simulate --scenario other", "one-sender"),
-        ("simulate --runs 0", "--runs"),
-        ("bench gossip --rest 90000", "--rest"),
-        ("bench gossip --kill 100", "1..=99"),
-        ("bench gossip --phases idle,other", "possible values"),
-        ("watch ftp://other.example", "ftp://other.example"),
-        ("watch 127.0.0.1:9 --url 127.0.0.1:9", "not both"),
-        ("status --version 2", "FILE"),
-        ("status app.conf --version 0", "--version"),
-        ("status app.conf --wait soon", "--wait"),
-        ("status ", "FILE"),
-        ("machines forget", "NAME"),
-        ("machines forget ", "NAME"),
-        ("serve --prot 1", "--port"),
-        ("server", "serve"),
-        ("serve --config nowhere.toml", "nowhere.toml"),
-    ] {
-        let output = usage_error(&args.split(' ').collect::<Vec<_>>());
-        assert!(output.starts_with("grapevine: error: "), "{args}: {output}");
-        assert!(output.contains(named) && !output.contains("secret"), "{args}: {output}");
-    }
 }
 
 #[test]
@@ -435,5 +326,119 @@ fn global_options_come_last_in_help() {
         assert!(last.contains("--config") && last.contains("--log-format"), "{help}");
         let flags: Vec<&str> = last.lines().filter(|line| line.trim_start().starts_with("--")).collect();
         assert_eq!(flags.len(), 2, "{flags:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_flag_can_be_set_by_variable_and_file() {
+        for flag in flags().iter().filter(|flag| flag.name() != NOT_IN_A_FILE) {
+            let (name, sample) = (flag.full_name(), flag.sample());
+            let given =
+                flag.read(&flag.to_args(&sample), None).unwrap_or_else(|error| panic!("{name} {sample}: {error}"));
+            let unset = flag.read(&[], None).ok();
+            assert_ne!(Some(&given), unset.as_ref(), "{name} has no effect");
+            let by_variable = flag.read(&[], Some(&sample)).unwrap_or_else(|error| panic!("{name}: {error}"));
+            assert_eq!(by_variable, given, "{name} by its variable");
+            let by_file = flag.read_with_file(&sample).unwrap_or_else(|error| panic!("{name}: {error}"));
+            assert_eq!(by_file, given, "{name} in the file");
+            let mut when_empty = unset;
+            if name == "push --readers" {
+                // The push must say who can read the name instead.
+                let remembered = r#"empty_readers: Some("GRAPEVINE_PUSH_READERS")"#;
+                when_empty = when_empty.map(|unset| unset.replace("empty_readers: None", remembered));
+            }
+            assert_eq!(flag.read(&[], Some("")).ok(), when_empty, "{name}: an empty variable must count as unset");
+        }
+    }
+
+    #[test]
+    fn switches_accept_common_boolean_spellings() {
+        for flag in flags().iter().filter(|flag| flag.is_switch()) {
+            let name = flag.full_name();
+            let (on, off) = (flag.read(&flag.to_args(""), None).unwrap(), flag.read(&[], None).unwrap());
+            for yes in YES {
+                assert_eq!(flag.read(&[], Some(yes)).unwrap(), on, "{name}: {yes}");
+                assert_eq!(flag.read_with_file(yes).unwrap(), on, "{name}: {yes}");
+            }
+            for no in NO {
+                assert_eq!(flag.read(&[], Some(no)).unwrap(), off, "{name}: {no}");
+                assert_eq!(flag.read_with_file(no).unwrap(), off, "{name}: {no}");
+            }
+            let refusal = flag.read(&[], Some("maybe")).unwrap_err().to_string();
+            assert!(refusal.contains(flag.variable()), "{name}: {refusal}");
+        }
+    }
+
+    #[test]
+    fn numeric_flags_reject_invalid_values() {
+        for flag in flags().iter().filter(|flag| flag.sample().parse::<u64>().is_ok()) {
+            for wrong in ["-1", "many", "", "99999999999999999999999999"] {
+                let refusal = flag.read(&flag.to_args(wrong), None).unwrap_err().to_string();
+                let name = if flag.arg.is_positional() { flag.name().to_uppercase() } else { flag.name().to_owned() };
+                assert!(!refusal.contains('\n') && refusal.contains(&name), "{}: {refusal}", flag.full_name());
+            }
+        }
+    }
+
+    #[test]
+    fn invalid_flags_fail_with_one_line_before_startup() {
+        let long = "x".repeat(256);
+        let cluster = &long[..65];
+        for (args, named) in [
+            ("serve --peers 60", "--max-peers 32"),
+            ("serve --peers 4097 --max-peers 4097", "4096"),
+            ("serve --amqp-url http://me:secret@broker", "--amqp-url"),
+            ("serve --amqp-url amqp://me:secret@a/one --amqp-url amqp://b/two", "same virtual host"),
+            ("serve --database-url postgres://me:secret@127.0.0.1:9/g", "requires --blob-url"),
+            ("serve --blob-url s3://bucket", "requires --database-url"),
+            ("serve --database-url mysql://me:secret@127.0.0.1:9/g --blob-url s3://bucket", "invalid --database-url"),
+            ("serve --database-url postgres://127.0.0.1:9/g --blob-url s3://me:secret@bucket", "invalid --blob-url"),
+            ("serve --database-url postgres://127.0.0.1:80000/g --blob-url s3://bucket", "invalid --database-url"),
+            ("serve --amqp-url amqp://127.0.0.1:80000", "--amqp-url"),
+            ("migrate", "--database-url"),
+            ("serve --no-bridge", "--amqp-url"),
+            ("serve --port 9003", "--peer-port"),
+            ("serve --peer-port 65533", "would need port 65537"),
+            ("serve --host 0.0.0.0", "--allow-unauthenticated"),
+            ("serve --max-upload-bytes 0", "--max-upload-bytes"),
+            ("serve --disk-reserve-bytes 18446744073709551615", "--disk-reserve-bytes"),
+            (&format!("serve --cluster {cluster}"), "at most 64"),
+            (&format!("peer --port 9001 --cluster {cluster}"), "at most 64"),
+            (&format!("bridge --peer 127.0.0.1:9 --cluster {cluster}"), "at most 64"),
+            (&format!("bridge --peer 127.0.0.1:9 --queue {long}"), "255"),
+            ("bridge --peer 127.0.0.1:9 --amqp-url amqp:", "--amqp-url"),
+            ("bridge", "--peer"),
+            ("peer", "--port"),
+            ("peer --port 9001 --new-identity", "--data-dir"),
+            ("peer --port 65536", "65535"),
+            ("peer --port 9001 --host 0.0.0.0", "--allow-unauthenticated"),
+            ("peer --port 9001 --ui-listen 0.0.0.0:8001", "--allow-unauthenticated"),
+            ("peer --port 9001 --inject track_a:0", "--inject"),
+            ("concurrency --permits 9", "1..=8"),
+            ("concurrency --race-ms 2001", "1..=2000"),
+            ("simulate --scenario other", "one-sender"),
+            ("simulate --runs 0", "--runs"),
+            ("bench gossip --rest 90000", "--rest"),
+            ("bench gossip --kill 100", "1..=99"),
+            ("bench gossip --phases idle,other", "possible values"),
+            ("watch ftp://other.example", "ftp://other.example"),
+            ("watch 127.0.0.1:9 --url 127.0.0.1:9", "not both"),
+            ("status --version 2", "FILE"),
+            ("status app.conf --version 0", "--version"),
+            ("status app.conf --wait soon", "--wait"),
+            ("status ", "FILE"),
+            ("machines forget", "NAME"),
+            ("machines forget ", "NAME"),
+            ("serve --prot 1", "--port"),
+            ("server", "serve"),
+            ("serve --config nowhere.toml", "nowhere.toml"),
+        ] {
+            let output = usage_error(&args.split(' ').collect::<Vec<_>>());
+            assert!(output.starts_with("grapevine: error: "), "{args}: {output}");
+            assert!(output.contains(named) && !output.contains("secret"), "{args}: {output}");
+        }
     }
 }

@@ -183,26 +183,6 @@ impl Shop {
 }
 
 #[tokio::test]
-async fn retries_of_a_push_take_down_only_the_first_machine_while_restarts_fail() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one"]).await;
-
-    shop.workspace.write("expired", "");
-    for _ in 0..3 {
-        shop.push("site", "two", 1);
-        // Without a hold, this frees no slot.
-        for name in MACHINES {
-            shop.workspace.run(&format!("machines unhold {name}"));
-        }
-    }
-    shop.assert_one_machine_restarted();
-
-    shop.remove("expired");
-    shop.push("site", "two", 0);
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
 async fn rollback_takes_one_machine_at_a_time_although_health_fails_everywhere() {
     let fleet = Fleet::cluster(0, &[]);
     let shop = Shop::open(&fleet, &["one", "two"]).await;
@@ -212,155 +192,6 @@ async fn rollback_takes_one_machine_at_a_time_although_health_fails_everywhere()
     }
     shop.wait_for_status("3 failed").await;
     shop.workspace.run("rollback site --to 1 --wait 1m");
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn first_push_to_a_running_service_stops_at_one_machine() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &[]).await;
-
-    shop.workspace.write("crash-bad", "");
-    shop.push("site", "bad", 1);
-    shop.assert_one_machine_restarted();
-
-    shop.push("site", "good", 0);
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn added_name_new_mode_and_rollback_stop_at_one_machine_if_they_crash_after_the_first_check() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one", "two"]).await;
-
-    shop.workspace.write("crash-bad", "");
-    shop.define(&["site", "env"], |table| table, 0);
-    shop.push("env", "bad", 1);
-    shop.assert_one_machine_restarted();
-    shop.push("env", "good", 0);
-    shop.take_reloads();
-
-    shop.workspace.write("crash-one", "");
-    let report = shop.workspace.expect(1, "rollback site --to 1 --wait 1m").stdout;
-    assert!(report.contains("1 failed, 2 pending"), "{report}");
-    shop.assert_one_machine_restarted();
-    shop.workspace.run("rollback site --to 2 --wait 1m");
-
-    shop.workspace.write("crash-good", "");
-    shop.define(&["site", "env"], |table| table + "mode = '0600'", 1);
-    shop.assert_one_machine_restarted();
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn first_health_check_with_a_typo_fails_at_one_machine() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::adopt(&fleet).await;
-    shop.define(&["site"], |table| table.replace("\nhealth", "\n#"), 0);
-    shop.push("site", "one", 0);
-    shop.workspace.run("policy fleet --soak 0");
-
-    let report = shop.define(&["site"], |table| table.replace("\"health\"", "\"helth\""), 1);
-    assert!(report.contains("unknown step helth"), "{report}");
-    assert_eq!(shop.peers.iter().filter(|peer| peer.process().count("changed the deployment") > 0).count(), 1);
-
-    shop.push("site", "two", 0);
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn undrain_without_effect_stops_at_one_machine_which_gets_the_corrected_configuration_first() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one"]).await;
-
-    shop.define(&["site"], |table| table.replace("\"undrain\"", "\"undraind\""), 0);
-    let report = shop.push("site", "two", 1);
-    assert!(report.contains("failed: ready: "), "{report}");
-    let failed = shop.assert_one_machine_restarted();
-
-    // The new mode needs the slot of the failed machine.
-    shop.workspace.run("policy fleet --soak 0");
-    shop.define(&["site"], |table| table + "mode = '0600'", 0);
-    assert_eq!(shop.take_reloads()[0], failed);
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn machines_wait_and_say_why_when_the_server_stops_during_a_rollback() {
-    let mut fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one", "two"]).await;
-    let first = shop.stall_rollback("'2m'").await;
-
-    fleet.server.kill();
-    shop.peers[(first + 1) % 3].process().wait_for_log("waits for its turn, and no server responds");
-    // With these timers, a machine that no server counts proceeds within 12 seconds.
-    tokio::time::sleep(Duration::from_secs(13)).await;
-    assert_eq!(shop.take_reloads(), [""; 0]);
-
-    fleet.server.restart();
-    shop.remove("slow");
-    shop.workspace.run("status site --wait 1m");
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn last_machine_that_works_takes_a_fix_last() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one"]).await;
-    shop.define(&["site"], |table| table.replace("labels =", "canary = 'host=web-1'\nlabels ="), 0);
-
-    shop.remove("web-2/running");
-    shop.remove("web-3/running");
-    shop.wait_for_status("2 failed").await;
-    shop.push("site", "two", 0);
-    assert_eq!(shop.take_reloads()[2..], ["web-1"]);
-    shop.assert_fewest_serving(1);
-}
-
-#[tokio::test]
-async fn dead_holder_blocks_a_rollback_and_a_push_until_it_is_forgotten() {
-    let fleet = Fleet::cluster(0, &[]);
-    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
-    let first = shop.stall_rollback("'2m'").await;
-    shop.peers[first].kill();
-    shop.remove("slow");
-
-    let name = MACHINES[first];
-    shop.wait_for_status(&format!("blocked by {name} (offline")).await;
-    shop.workspace.write("site/page", "three");
-    let blocked = shop.workspace.expect(3, "push site --wait 5s");
-    assert!(blocked.stdout.contains(&format!("`grapevine machines forget {name}`")), "{blocked:?}");
-    shop.assert_fewest_serving(2);
-
-    shop.workspace.run(&format!("machines forget {name}"));
-    shop.workspace.run("status site --wait 1m");
-}
-
-#[tokio::test]
-async fn holder_that_restarts_with_one_unreadable_state_still_counts() {
-    let fleet = Fleet::cluster(0, &[]);
-    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
-    shop.define(&["site", "env"], |table| table.replace("'5s'", "'2m'"), 0);
-    shop.push("env", "one", 0);
-    shop.take_reloads();
-    let first = shop.begin_slow_rollback().await;
-
-    let name = MACHINES[first];
-    let state = format!("{name}/.site.releases/state.json");
-    shop.peers[first].kill();
-    let intact = shop.workspace.read(&state);
-    // Permissions would not stop a test that runs as root.
-    shop.remove(&state);
-    fs::create_dir(shop.workspace.path(&state)).unwrap();
-    shop.peers[first].restart();
-    shop.wait_for_status(&format!("blocked by a failed change on {name}")).await;
-
-    shop.peers[first].kill();
-    fs::remove_dir(shop.workspace.path(&state)).unwrap();
-    shop.workspace.write(&state, intact);
-    shop.peers[first].restart();
-    shop.remove("slow");
-    shop.wait_for_status("3 of 3").await;
     shop.assert_fewest_serving(2);
 }
 
@@ -379,54 +210,6 @@ async fn restart_holder_after(damage: fn(&Path) -> io::Result<()>) {
 
     shop.remove("slow");
     shop.wait_for_status("3 of 3").await;
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn holder_that_restarts_with_a_corrupt_state_still_counts() {
-    restart_holder_after(|releases| fs::write(releases.join("state.json"), "{")).await;
-}
-
-#[tokio::test]
-async fn holder_that_restarts_without_its_releases_still_counts() {
-    restart_holder_after(|releases| fs::remove_dir_all(releases)).await;
-}
-
-#[tokio::test]
-async fn machine_that_has_lost_the_policy_with_its_state_waits_for_a_turn() {
-    let fleet = Fleet::cluster(0, &[]);
-    let mut shop = Shop::open(&fleet, &["one", "two"]).await;
-    shop.workspace.run("policy site --max-parallel 1 --soak 500ms");
-    shop.define(&["site"], |table| table.replace("policy =", "# policy =").replace("'5s'", "'2m'"), 0);
-    let other = (shop.begin_slow_rollback().await + 1) % MACHINES.len();
-    let name = MACHINES[other];
-    let has_row = |status: String, text| status.lines().any(|line| line.contains(name) && line.contains(text));
-
-    shop.peers[other].kill();
-    eventually("it is offline", async || has_row(shop.status(), "offline")).await;
-    shop.remove(&format!("{name}/.site.releases/state.json"));
-    shop.restart_in_real_time(other);
-    eventually("it waits for a turn", async || has_row(shop.status(), "turn")).await;
-    assert_eq!(shop.workspace.read("reloads"), "");
-
-    shop.remove("slow");
-    shop.wait_for_status("3 of 3").await;
-    shop.assert_fewest_serving(2);
-}
-
-#[tokio::test]
-async fn rollback_that_a_push_overtakes_remains_the_last_good_version() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one", "two"]).await;
-    shop.stall_rollback("'2m'").await;
-    shop.workspace.write("site/page", "three");
-    shop.workspace.run("push site");
-    eventually("the trial has begun", async || !shop.workspace.read("reloads").is_empty()).await;
-    shop.remove("slow");
-    shop.workspace.run("status site --wait 1m");
-
-    shop.workspace.run("rollback site --wait 1m");
-    assert_eq!(shop.workspace.read("web-1/site/page"), "one\n");
     shop.assert_fewest_serving(2);
 }
 
@@ -455,56 +238,6 @@ async fn return_after(commands: &[&str]) {
     assert_eq!(shop.take_reloads().contains(&name.to_owned()), commands != ["hold"]);
 }
 
-#[tokio::test]
-async fn held_machine_does_not_continue_its_turn_when_it_returns() {
-    return_after(&["hold"]).await;
-}
-
-#[tokio::test]
-async fn machine_that_has_missed_a_whole_hold_asks_for_another_turn() {
-    return_after(&["hold", "unhold"]).await;
-}
-
-#[tokio::test]
-async fn forgotten_machine_asks_for_another_turn_when_it_returns() {
-    return_after(&["forget"]).await;
-}
-
-#[tokio::test]
-async fn peer_that_is_paused_beyond_the_timeout_of_its_health_check_checks_again() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::open(&fleet, &["one", "two"]).await;
-    let first = shop.stall_rollback("'6s'").await;
-    let peer = shop.peers[first].process();
-    let checks = || shop.workspace.read(&format!("{}/checks", MACHINES[first])).len();
-
-    peer.signal(Signal::STOP);
-    tokio::time::sleep(Duration::from_secs(7)).await;
-    let before = checks();
-    peer.signal(Signal::CONT);
-    eventually("the next check has begun", async || checks() > before).await;
-    shop.remove("slow");
-
-    shop.workspace.run("status site --wait 1m");
-    assert_eq!(shop.take_reloads().len(), 2);
-}
-
-#[tokio::test]
-async fn new_mode_of_many_names_needs_one_restart() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::adopt(&fleet).await;
-    let names = ["a", "b", "c", "d", "e", "f"];
-    shop.define(&names, |table| table, 0);
-    for name in names {
-        shop.push(name, "one", 0);
-    }
-    assert_eq!(shop.take_reloads().len(), 3);
-
-    shop.define(&names, |table| table.replace("path =", "mode = '0600'\npath ="), 0);
-    assert_eq!(shop.take_reloads().len(), 3);
-    shop.assert_fewest_serving(2);
-}
-
 /// The hosts share a database. The one that took the rollback dies during the first turn.
 pub(crate) async fn limit_holds_while_a_host_is_killed(first: &mut Fleet, second: &Fleet) {
     let shop = Shop::open(first, &["one", "two"]).await;
@@ -520,4 +253,275 @@ pub(crate) async fn limit_holds_while_a_host_is_killed(first: &mut Fleet, second
     shop.remove("slow");
     survivor.run("status site --wait 1m");
     shop.assert_fewest_serving(2);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn retries_of_a_push_take_down_only_the_first_machine_while_restarts_fail() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one"]).await;
+
+        shop.workspace.write("expired", "");
+        for _ in 0..3 {
+            shop.push("site", "two", 1);
+            // Without a hold, this frees no slot.
+            for name in MACHINES {
+                shop.workspace.run(&format!("machines unhold {name}"));
+            }
+        }
+        shop.assert_one_machine_restarted();
+
+        shop.remove("expired");
+        shop.push("site", "two", 0);
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn first_push_to_a_running_service_stops_at_one_machine() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &[]).await;
+
+        shop.workspace.write("crash-bad", "");
+        shop.push("site", "bad", 1);
+        shop.assert_one_machine_restarted();
+
+        shop.push("site", "good", 0);
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn added_name_new_mode_and_rollback_stop_at_one_machine_if_they_crash_after_the_first_check() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one", "two"]).await;
+
+        shop.workspace.write("crash-bad", "");
+        shop.define(&["site", "env"], |table| table, 0);
+        shop.push("env", "bad", 1);
+        shop.assert_one_machine_restarted();
+        shop.push("env", "good", 0);
+        shop.take_reloads();
+
+        shop.workspace.write("crash-one", "");
+        let report = shop.workspace.expect(1, "rollback site --to 1 --wait 1m").stdout;
+        assert!(report.contains("1 failed, 2 pending"), "{report}");
+        shop.assert_one_machine_restarted();
+        shop.workspace.run("rollback site --to 2 --wait 1m");
+
+        shop.workspace.write("crash-good", "");
+        shop.define(&["site", "env"], |table| table + "mode = '0600'", 1);
+        shop.assert_one_machine_restarted();
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn first_health_check_with_a_typo_fails_at_one_machine() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::adopt(&fleet).await;
+        shop.define(&["site"], |table| table.replace("\nhealth", "\n#"), 0);
+        shop.push("site", "one", 0);
+        shop.workspace.run("policy fleet --soak 0");
+
+        let report = shop.define(&["site"], |table| table.replace("\"health\"", "\"helth\""), 1);
+        assert!(report.contains("unknown step helth"), "{report}");
+        assert_eq!(shop.peers.iter().filter(|peer| peer.process().count("changed the deployment") > 0).count(), 1);
+
+        shop.push("site", "two", 0);
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn undrain_without_effect_stops_at_one_machine_which_gets_the_corrected_configuration_first() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one"]).await;
+
+        shop.define(&["site"], |table| table.replace("\"undrain\"", "\"undraind\""), 0);
+        let report = shop.push("site", "two", 1);
+        assert!(report.contains("failed: ready: "), "{report}");
+        let failed = shop.assert_one_machine_restarted();
+
+        // The new mode needs the slot of the failed machine.
+        shop.workspace.run("policy fleet --soak 0");
+        shop.define(&["site"], |table| table + "mode = '0600'", 0);
+        assert_eq!(shop.take_reloads()[0], failed);
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn machines_wait_and_say_why_when_the_server_stops_during_a_rollback() {
+        let mut fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one", "two"]).await;
+        let first = shop.stall_rollback("'2m'").await;
+
+        fleet.server.kill();
+        shop.peers[(first + 1) % 3].process().wait_for_log("waits for its turn, and no server responds");
+        // With these timers, a machine that no server counts proceeds within 12 seconds.
+        tokio::time::sleep(Duration::from_secs(13)).await;
+        assert_eq!(shop.take_reloads(), [""; 0]);
+
+        fleet.server.restart();
+        shop.remove("slow");
+        shop.workspace.run("status site --wait 1m");
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn last_machine_that_works_takes_a_fix_last() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one"]).await;
+        shop.define(&["site"], |table| table.replace("labels =", "canary = 'host=web-1'\nlabels ="), 0);
+
+        shop.remove("web-2/running");
+        shop.remove("web-3/running");
+        shop.wait_for_status("2 failed").await;
+        shop.push("site", "two", 0);
+        assert_eq!(shop.take_reloads()[2..], ["web-1"]);
+        shop.assert_fewest_serving(1);
+    }
+
+    #[tokio::test]
+    async fn dead_holder_blocks_a_rollback_and_a_push_until_it_is_forgotten() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+        let first = shop.stall_rollback("'2m'").await;
+        shop.peers[first].kill();
+        shop.remove("slow");
+
+        let name = MACHINES[first];
+        shop.wait_for_status(&format!("blocked by {name} (offline")).await;
+        shop.workspace.write("site/page", "three");
+        let blocked = shop.workspace.expect(3, "push site --wait 5s");
+        assert!(blocked.stdout.contains(&format!("`grapevine machines forget {name}`")), "{blocked:?}");
+        shop.assert_fewest_serving(2);
+
+        shop.workspace.run(&format!("machines forget {name}"));
+        shop.workspace.run("status site --wait 1m");
+    }
+
+    #[tokio::test]
+    async fn holder_that_restarts_with_one_unreadable_state_still_counts() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+        shop.define(&["site", "env"], |table| table.replace("'5s'", "'2m'"), 0);
+        shop.push("env", "one", 0);
+        shop.take_reloads();
+        let first = shop.begin_slow_rollback().await;
+
+        let name = MACHINES[first];
+        let state = format!("{name}/.site.releases/state.json");
+        shop.peers[first].kill();
+        let intact = shop.workspace.read(&state);
+        // Permissions would not stop a test that runs as root.
+        shop.remove(&state);
+        fs::create_dir(shop.workspace.path(&state)).unwrap();
+        shop.peers[first].restart();
+        shop.wait_for_status(&format!("blocked by a failed change on {name}")).await;
+
+        shop.peers[first].kill();
+        fs::remove_dir(shop.workspace.path(&state)).unwrap();
+        shop.workspace.write(&state, intact);
+        shop.peers[first].restart();
+        shop.remove("slow");
+        shop.wait_for_status("3 of 3").await;
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn holder_that_restarts_with_a_corrupt_state_still_counts() {
+        restart_holder_after(|releases| fs::write(releases.join("state.json"), "{")).await;
+    }
+
+    #[tokio::test]
+    async fn holder_that_restarts_without_its_releases_still_counts() {
+        restart_holder_after(|releases| fs::remove_dir_all(releases)).await;
+    }
+
+    #[tokio::test]
+    async fn machine_that_has_lost_the_policy_with_its_state_waits_for_a_turn() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut shop = Shop::open(&fleet, &["one", "two"]).await;
+        shop.workspace.run("policy site --max-parallel 1 --soak 500ms");
+        shop.define(&["site"], |table| table.replace("policy =", "# policy =").replace("'5s'", "'2m'"), 0);
+        let other = (shop.begin_slow_rollback().await + 1) % MACHINES.len();
+        let name = MACHINES[other];
+        let has_row = |status: String, text| status.lines().any(|line| line.contains(name) && line.contains(text));
+
+        shop.peers[other].kill();
+        eventually("it is offline", async || has_row(shop.status(), "offline")).await;
+        shop.remove(&format!("{name}/.site.releases/state.json"));
+        shop.restart_in_real_time(other);
+        eventually("it waits for a turn", async || has_row(shop.status(), "turn")).await;
+        assert_eq!(shop.workspace.read("reloads"), "");
+
+        shop.remove("slow");
+        shop.wait_for_status("3 of 3").await;
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn rollback_that_a_push_overtakes_remains_the_last_good_version() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one", "two"]).await;
+        shop.stall_rollback("'2m'").await;
+        shop.workspace.write("site/page", "three");
+        shop.workspace.run("push site");
+        eventually("the trial has begun", async || !shop.workspace.read("reloads").is_empty()).await;
+        shop.remove("slow");
+        shop.workspace.run("status site --wait 1m");
+
+        shop.workspace.run("rollback site --wait 1m");
+        assert_eq!(shop.workspace.read("web-1/site/page"), "one\n");
+        shop.assert_fewest_serving(2);
+    }
+
+    #[tokio::test]
+    async fn held_machine_does_not_continue_its_turn_when_it_returns() {
+        return_after(&["hold"]).await;
+    }
+
+    #[tokio::test]
+    async fn machine_that_has_missed_a_whole_hold_asks_for_another_turn() {
+        return_after(&["hold", "unhold"]).await;
+    }
+
+    #[tokio::test]
+    async fn forgotten_machine_asks_for_another_turn_when_it_returns() {
+        return_after(&["forget"]).await;
+    }
+
+    #[tokio::test]
+    async fn peer_that_is_paused_beyond_the_timeout_of_its_health_check_checks_again() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::open(&fleet, &["one", "two"]).await;
+        let first = shop.stall_rollback("'6s'").await;
+        let peer = shop.peers[first].process();
+        let checks = || shop.workspace.read(&format!("{}/checks", MACHINES[first])).len();
+
+        peer.signal(Signal::STOP);
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        let before = checks();
+        peer.signal(Signal::CONT);
+        eventually("the next check has begun", async || checks() > before).await;
+        shop.remove("slow");
+
+        shop.workspace.run("status site --wait 1m");
+        assert_eq!(shop.take_reloads().len(), 2);
+    }
+
+    #[tokio::test]
+    async fn new_mode_of_many_names_needs_one_restart() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::adopt(&fleet).await;
+        let names = ["a", "b", "c", "d", "e", "f"];
+        shop.define(&names, |table| table, 0);
+        for name in names {
+            shop.push(name, "one", 0);
+        }
+        assert_eq!(shop.take_reloads().len(), 3);
+
+        shop.define(&names, |table| table.replace("path =", "mode = '0600'\npath ="), 0);
+        assert_eq!(shop.take_reloads().len(), 3);
+        shop.assert_fewest_serving(2);
+    }
 }

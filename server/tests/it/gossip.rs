@@ -91,24 +91,6 @@ async fn killed_peer_closes_its_database() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_coordinator_overlay_outlives_its_first_peer() {
-    let cluster = Overlay::new();
-    let first = cluster.peer(None, injecting("track_a", 1)).await;
-    let second = cluster.peer(Some(&first), PeerConfig::default()).await;
-    let third = cluster.peer(Some(&second), PeerConfig::default()).await;
-    cluster.known_by(3, &"track_a".parse().unwrap(), 1).await;
-    let (third_id, first_id) = (third.id(), first.id());
-    cluster.wait_until("third linked with first", |o| o.peers[&third_id].neighbours.contains(&first_id)).await;
-    first.kill().await;
-    let fourth = cluster.peer(Some(&third), injecting("track_b", 1)).await;
-    cluster.known_by(3, &"track_b".parse().unwrap(), 1).await;
-    for peer in [second, third, fourth] {
-        peer.leave().await;
-    }
-    cluster.wait_until("all peers stopped", |overview| overview.running() == 0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn restarted_peer_is_rediscovered_and_catches_up() {
     let (cluster, dir) = (Overlay::new(), tempfile::tempdir().unwrap());
     let returning = cluster.peer(None, with_data_dir(dir.path())).await;
@@ -226,16 +208,38 @@ async fn duplicate_identity_is_reported_and_newer_peer_stands_by() {
         .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn idle_connections_do_not_block_joins() {
-    let cluster = Overlay::new();
-    let peer = cluster.peer(None, PeerConfig::default()).await;
-    let mut crowd = Vec::new();
-    for _ in 0..200 {
-        crowd.push(TcpStream::connect(peer.addr()).await.unwrap());
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_coordinator_overlay_outlives_its_first_peer() {
+        let cluster = Overlay::new();
+        let first = cluster.peer(None, injecting("track_a", 1)).await;
+        let second = cluster.peer(Some(&first), PeerConfig::default()).await;
+        let third = cluster.peer(Some(&second), PeerConfig::default()).await;
+        cluster.known_by(3, &"track_a".parse().unwrap(), 1).await;
+        let (third_id, first_id) = (third.id(), first.id());
+        cluster.wait_until("third linked with first", |o| o.peers[&third_id].neighbours.contains(&first_id)).await;
+        first.kill().await;
+        let fourth = cluster.peer(Some(&third), injecting("track_b", 1)).await;
+        cluster.known_by(3, &"track_b".parse().unwrap(), 1).await;
+        for peer in [second, third, fourth] {
+            peer.leave().await;
+        }
+        cluster.wait_until("all peers stopped", |overview| overview.running() == 0).await;
     }
-    let other = cluster.peer(Some(&peer), PeerConfig::default()).await;
-    let (id, other_id) = (peer.id(), other.id());
-    cluster.wait_until("linked", |overview| overview.peers[&id].neighbours.contains(&other_id)).await;
-    drop(crowd);
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn idle_connections_do_not_block_joins() {
+        let cluster = Overlay::new();
+        let peer = cluster.peer(None, PeerConfig::default()).await;
+        let mut crowd = Vec::new();
+        for _ in 0..200 {
+            crowd.push(TcpStream::connect(peer.addr()).await.unwrap());
+        }
+        let other = cluster.peer(Some(&peer), PeerConfig::default()).await;
+        let (id, other_id) = (peer.id(), other.id());
+        cluster.wait_until("linked", |overview| overview.peers[&id].neighbours.contains(&other_id)).await;
+        drop(crowd);
+    }
 }

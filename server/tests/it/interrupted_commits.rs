@@ -85,66 +85,6 @@ impl Server {
 }
 
 #[tokio::test]
-async fn failed_commit_keeps_the_blobs_of_both_outcomes() {
-    for (method, applied) in WRITES {
-        let mut server = Server::start().await;
-        server.inject("fail grapevine.db-wal");
-        let blobs = if method == Method::DELETE { 1 } else { 2 };
-        assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
-        assert_eq!(server.blobs_in("contents"), blobs);
-        server.fleet.server.kill();
-        let contents = server.restart_cleanly().await;
-        assert!(contents == applied || contents == ["old"], "{contents:?}");
-    }
-}
-
-#[tokio::test]
-async fn failed_commit_is_settled_when_the_disk_recovers() {
-    let mut server = Server::start().await;
-    server.inject("fail grapevine.db-wal");
-    for method in [Method::PUT, Method::PUT, Method::DELETE] {
-        assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
-        let (status, ready) = server.get("/ready").await;
-        assert!(status == 503 && ready.contains("commit_failed"), "{ready}");
-    }
-    assert_eq!(server.get(&format!("/files/{}", server.file.id)).await.1, "old");
-    assert_eq!(server.blobs_in("contents"), 2);
-    fs::remove_file(server.scratch.path().join("fault")).unwrap();
-    eventually("the rejected blob is deleted", async || server.blobs_in("contents") == 1).await;
-    assert_eq!(server.get("/ready").await.0, 200);
-    server.fleet.upload("b", b"later").await;
-    server.fleet.server.kill();
-    assert_eq!(server.restart_cleanly().await, ["later", "old"]);
-}
-
-#[tokio::test]
-async fn failed_sync_of_the_blob_directory_rolls_the_write_back() {
-    let mut server = Server::start().await;
-    server.inject("fail /contents");
-    for method in [Method::POST, Method::PUT] {
-        assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
-        assert_eq!(server.blobs_in("contents"), 1);
-    }
-    fs::remove_file(server.scratch.path().join("fault")).unwrap();
-    server.fleet.upload("b", b"later").await;
-    server.fleet.server.kill();
-    assert_eq!(server.restart_cleanly().await, ["later", "old"]);
-}
-
-#[tokio::test]
-async fn sigkill_around_a_commit_raises_no_alarm() {
-    let before_commit = ("kill /contents", (Method::PUT, &["old"][..]));
-    let after_commit = WRITES.map(|write| ("kill grapevine.db-wal", write));
-    for (fault, (method, expected)) in after_commit.into_iter().chain([before_commit]) {
-        let mut server = Server::start().await;
-        server.inject(fault);
-        server.write(method).await.unwrap_err();
-        server.fleet.server.kill();
-        assert_eq!(server.restart_cleanly().await, expected, "{fault}");
-    }
-}
-
-#[tokio::test]
 async fn stale_catalogue_quarantines_the_blobs_of_an_interrupted_write() {
     let mut server = Server::start().await;
     server.inject("kill grapevine.db-wal");
@@ -157,4 +97,68 @@ async fn stale_catalogue_quarantines_the_blobs_of_an_interrupted_write() {
     server.fleet.server.restart();
     assert!(server.get("/ready").await.1.contains("lost_contents"));
     assert_eq!(server.blobs_in("contents/lost"), 2);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn failed_commit_keeps_the_blobs_of_both_outcomes() {
+        for (method, applied) in WRITES {
+            let mut server = Server::start().await;
+            server.inject("fail grapevine.db-wal");
+            let blobs = if method == Method::DELETE { 1 } else { 2 };
+            assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
+            assert_eq!(server.blobs_in("contents"), blobs);
+            server.fleet.server.kill();
+            let contents = server.restart_cleanly().await;
+            assert!(contents == applied || contents == ["old"], "{contents:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_commit_is_settled_when_the_disk_recovers() {
+        let mut server = Server::start().await;
+        server.inject("fail grapevine.db-wal");
+        for method in [Method::PUT, Method::PUT, Method::DELETE] {
+            assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
+            let (status, ready) = server.get("/ready").await;
+            assert!(status == 503 && ready.contains("commit_failed"), "{ready}");
+        }
+        assert_eq!(server.get(&format!("/files/{}", server.file.id)).await.1, "old");
+        assert_eq!(server.blobs_in("contents"), 2);
+        fs::remove_file(server.scratch.path().join("fault")).unwrap();
+        eventually("the rejected blob is deleted", async || server.blobs_in("contents") == 1).await;
+        assert_eq!(server.get("/ready").await.0, 200);
+        server.fleet.upload("b", b"later").await;
+        server.fleet.server.kill();
+        assert_eq!(server.restart_cleanly().await, ["later", "old"]);
+    }
+
+    #[tokio::test]
+    async fn failed_sync_of_the_blob_directory_rolls_the_write_back() {
+        let mut server = Server::start().await;
+        server.inject("fail /contents");
+        for method in [Method::POST, Method::PUT] {
+            assert_problem(server.write(method).await.unwrap(), 503, "commit-failed").await;
+            assert_eq!(server.blobs_in("contents"), 1);
+        }
+        fs::remove_file(server.scratch.path().join("fault")).unwrap();
+        server.fleet.upload("b", b"later").await;
+        server.fleet.server.kill();
+        assert_eq!(server.restart_cleanly().await, ["later", "old"]);
+    }
+
+    #[tokio::test]
+    async fn sigkill_around_a_commit_raises_no_alarm() {
+        let before_commit = ("kill /contents", (Method::PUT, &["old"][..]));
+        let after_commit = WRITES.map(|write| ("kill grapevine.db-wal", write));
+        for (fault, (method, expected)) in after_commit.into_iter().chain([before_commit]) {
+            let mut server = Server::start().await;
+            server.inject(fault);
+            server.write(method).await.unwrap_err();
+            server.fleet.server.kill();
+            assert_eq!(server.restart_cleanly().await, expected, "{fault}");
+        }
+    }
 }

@@ -214,40 +214,6 @@ fn uuid(number: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn legacy_peer_joins_and_exchanges_files_and_peers() {
-    let cluster = Overlay::new();
-    let first = cluster.peer(&[], injecting((0..MANY).map(uuid))).await;
-    let second = cluster.peer(&[first.addr()], PeerConfig::default()).await;
-    let legacy = MockLegacyPeer::start(&cluster.tasks, &[second.addr()], &[("theirs", 4)]).await;
-    cluster.known_by(2, "theirs", 4).await;
-    let all = (0..MANY).map(uuid).collect::<Vec<_>>();
-    eventually("the legacy peer learns all files", async || all.iter().all(|file| legacy.version(file) == Some(1)))
-        .await;
-    eventually("the legacy peer learns all peers", async || {
-        [&first, &second].iter().all(|o| legacy.knows_peer(o.addr()))
-    })
-    .await;
-    // The legacy peer's state now exceeds 64 KiB. Grapevine still accepts the line.
-    legacy.known.lock().unwrap().files.insert("late".to_owned(), 2);
-    cluster.known_by(2, "late", 2).await;
-    assert_eq!(legacy.read(|known| known.refused), 0, "the legacy peer could not parse a line");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn peer_can_join_through_a_legacy_peer() {
-    let cluster = Overlay::new();
-    let far = cluster.peer(&[], injecting(["ours".to_owned()])).await;
-    let legacy = MockLegacyPeer::start(&cluster.tasks, &[far.addr()], &[("theirs", 4)]).await;
-    let near = cluster.peer(&[legacy.addr], PeerConfig::default()).await;
-    cluster.known_by(2, "theirs", 4).await;
-    cluster.known_by(2, "ours", 1).await;
-    let linked = |o: &shared::wire::overview::Overview| o.peers[&near.id()].neighbours.contains(&far.id());
-    eventually("the Grapevine peers become neighbours", async || cluster.hub.read(linked)).await;
-    eventually("the legacy peer learns the file", async || legacy.version("ours") == Some(1)).await;
-    assert_eq!(legacy.read(|known| known.refused), 1, "only the initial binary Hello may be rejected");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn legacy_bridge_events_survive_immediate_close() {
     let cluster = Overlay::new();
     let first = cluster.peer(&[], PeerConfig::default()).await;
@@ -292,4 +258,42 @@ async fn is_closed_after(addr: SocketAddr, bytes: &[u8]) -> bool {
     drop(stream.write_all(bytes).await);
     let mut ignored = tokio::io::sink();
     tokio::time::timeout(TIMEOUT, tokio::io::copy(&mut stream, &mut ignored)).await.is_ok()
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn legacy_peer_joins_and_exchanges_files_and_peers() {
+        let cluster = Overlay::new();
+        let first = cluster.peer(&[], injecting((0..MANY).map(uuid))).await;
+        let second = cluster.peer(&[first.addr()], PeerConfig::default()).await;
+        let legacy = MockLegacyPeer::start(&cluster.tasks, &[second.addr()], &[("theirs", 4)]).await;
+        cluster.known_by(2, "theirs", 4).await;
+        let all = (0..MANY).map(uuid).collect::<Vec<_>>();
+        eventually("the legacy peer learns all files", async || all.iter().all(|file| legacy.version(file) == Some(1)))
+            .await;
+        eventually("the legacy peer learns all peers", async || {
+            [&first, &second].iter().all(|o| legacy.knows_peer(o.addr()))
+        })
+        .await;
+        // The legacy peer's state now exceeds 64 KiB. Grapevine still accepts the line.
+        legacy.known.lock().unwrap().files.insert("late".to_owned(), 2);
+        cluster.known_by(2, "late", 2).await;
+        assert_eq!(legacy.read(|known| known.refused), 0, "the legacy peer could not parse a line");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn peer_can_join_through_a_legacy_peer() {
+        let cluster = Overlay::new();
+        let far = cluster.peer(&[], injecting(["ours".to_owned()])).await;
+        let legacy = MockLegacyPeer::start(&cluster.tasks, &[far.addr()], &[("theirs", 4)]).await;
+        let near = cluster.peer(&[legacy.addr], PeerConfig::default()).await;
+        cluster.known_by(2, "theirs", 4).await;
+        cluster.known_by(2, "ours", 1).await;
+        let linked = |o: &shared::wire::overview::Overview| o.peers[&near.id()].neighbours.contains(&far.id());
+        eventually("the Grapevine peers become neighbours", async || cluster.hub.read(linked)).await;
+        eventually("the legacy peer learns the file", async || legacy.version("ours") == Some(1)).await;
+        assert_eq!(legacy.read(|known| known.refused), 1, "only the initial binary Hello may be rejected");
+    }
 }

@@ -39,15 +39,6 @@ fn peak_kib() -> u64 {
 /// Environment variable that marks the child process.
 const CHILD_VAR: &str = "GRAPEVINE_TEST_ALONE";
 
-#[test]
-fn large_upload_is_not_buffered_in_memory() {
-    if std::env::var_os(CHILD_VAR).is_some() {
-        return tokio::runtime::Runtime::new().unwrap().block_on(measure_large_upload());
-    }
-    // Use a child process so that the memory of other tests is not counted.
-    rerun_current_test(Command::new(std::env::current_exe().unwrap()).env(CHILD_VAR, "1"));
-}
-
 async fn measure_large_upload() {
     const SIZE: u64 = 512 << 20;
     let dir = tempfile::tempdir().unwrap();
@@ -92,5 +83,18 @@ async fn foreign_hosts_and_origins_are_rejected() {
         let form = form("uploaded", "a", "x");
         let upload = app.request_as("alice", Method::POST, "/files").header("origin", friend).multipart(form);
         assert_eq!(upload.send().await.unwrap().status(), 201);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn large_upload_is_not_buffered_in_memory() {
+        if std::env::var_os(CHILD_VAR).is_some() {
+            return tokio::runtime::Runtime::new().unwrap().block_on(measure_large_upload());
+        }
+        // Use a child process so that the memory of other tests is not counted.
+        rerun_current_test(Command::new(std::env::current_exe().unwrap()).env(CHILD_VAR, "1"));
     }
 }

@@ -28,34 +28,6 @@ async fn health(app: &App) -> RawResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn health_responds_with_two_thousand_open_sockets() {
-    const SOCKETS: usize = 2_000;
-    if rlimit::raise_limit() < 3 * SOCKETS as u64 {
-        missing("a limit of 6,000 open files");
-    }
-    let app =
-        App::start_limited(UPLOAD_MAX, Limits { connections: 500, connections_per_address: 500, ..Limits::default() })
-            .await;
-    let mut sockets = Vec::new();
-    for n in 0..SOCKETS {
-        let mut socket = RawClient::connect(app.address).await;
-        // Half of the sockets send a partial request head.
-        if n % 2 == 0 {
-            socket.write("GET / HTTP/1.1\r\nhost:").await;
-        }
-        sockets.push(socket);
-    }
-    assert_eq!(health(&app).await.status, 200);
-    // The oldest connections were evicted.
-    for socket in sockets.iter_mut().take(SOCKETS - 500) {
-        socket.wait_for_close(TIMEOUT).await;
-    }
-    let newest = sockets.last_mut().unwrap();
-    newest.write(format!("{}\r\n", head(&app, "GET /health"))).await;
-    assert_eq!(newest.response().await.status, 200, "the newest connection must be served");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn health_responds_when_all_connections_are_busy() {
     let app =
         App::start_limited(UPLOAD_MAX, Limits { connections: 4, connections_per_address: 4, ..Limits::default() })
@@ -85,30 +57,6 @@ async fn health_responds_when_all_connections_are_busy() {
     }
     drop(uploads);
     eventually("a connection slot is free", async || app.get("alice", "/files").await.status() == 200).await;
-}
-
-#[tokio::test]
-async fn incomplete_heads_and_idle_connections_time_out() {
-    let limits = Limits { head_time: SHORT_TIMEOUT, idle_time: SHORT_TIMEOUT * 4, ..Limits::default() };
-    let app = App::start_limited(UPLOAD_MAX, limits).await;
-    let mut silent = RawClient::connect(app.address).await;
-    let mut half = RawClient::connect(app.address).await;
-    half.write("GET /health HT").await;
-    assert!(silent.wait_for_close(TIMEOUT).await.is_empty() && half.wait_for_close(TIMEOUT).await.is_empty());
-    let mut dripping = RawClient::connect(app.address).await;
-    let drip = async {
-        // Writes fail once the server closes the connection.
-        while dripping.0.write_all(b"x").await.is_ok() {
-            tokio::time::sleep(SHORT_TIMEOUT / 10).await;
-        }
-    };
-    timeout(TIMEOUT, drip).await.expect("a trickled request head never timed out");
-    let mut kept = RawClient::connect(app.address).await;
-    for _ in 0..2 {
-        kept.write(format!("{}\r\n", head(&app, "GET /health"))).await;
-        assert_eq!(kept.response().await.status, 200);
-    }
-    assert!(kept.wait_for_close(TIMEOUT).await.is_empty());
 }
 
 #[tokio::test]
@@ -159,21 +107,6 @@ async fn slow_request_bodies_time_out() {
         drip.abort();
     }
     assert_eq!(app.contents().1, 0);
-}
-
-#[tokio::test]
-async fn stalled_download_is_closed() {
-    let limits = Limits { stall_time: SHORT_TIMEOUT, ..Limits::default() };
-    let app = App::start_limited(64 << 20, limits).await;
-    // Larger than the socket buffers of both ends.
-    let file = app.upload("alice", "a", vec![7; 32 << 20]).await;
-    let mut reader = RawClient::connect(app.address).await;
-    reader.write(format!("{}\r\n", head(&app, &format!("GET /files/{}", file.id)))).await;
-    tokio::time::sleep(SHORT_TIMEOUT * 5).await;
-    let got = reader.wait_for_close(TIMEOUT).await;
-    assert!(got.starts_with(b"HTTP/1.1 200") && got.len() < 32 << 20, "received {} bytes", got.len());
-    let whole = app.get("alice", &format!("/files/{}", file.id)).await.bytes().await.unwrap();
-    assert_eq!(whole.len(), 32 << 20, "an active download must complete");
 }
 
 #[tokio::test]
@@ -339,35 +272,6 @@ async fn shutdown_right_after_startup_is_graceful() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restart_with_linked_peers_logs_no_warnings() {
-    let dir = tempfile::tempdir().unwrap();
-    let [port, first, second, third] = free_ports();
-    let peer_port = [first, second, third].into_iter().min().unwrap();
-    let (port, peer_port) = (port.to_string(), peer_port.to_string());
-    let args = ["serve", "--port", &port, "--peer-port", &peer_port, "--peers", "3", "--data-dir"];
-    for _ in 0..10 {
-        let server = Process::start(&[&args[..], &[dir.path().to_str().unwrap()]].concat());
-        server.wait_for_logs(&["[Bridge] forwarding to", "Grapevine is ready"]);
-        let (status, output) = server.stop();
-        let warnings: Vec<String> = output.into_iter().filter(|line| line.contains("WARN")).collect();
-        assert!(status.success());
-        assert!(warnings.iter().all(|line| line.contains("trying the next port")), "{warnings:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn shutdown_while_opening_catalogue_is_graceful() {
-    let dir = tempfile::tempdir().unwrap();
-    let catalogue = rusqlite::Connection::open(dir.path().join("grapevine.db")).unwrap();
-    // This lock blocks the server while it opens the catalogue.
-    catalogue.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; CREATE TABLE t (x)").unwrap();
-    let args = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", dir.path().to_str().unwrap()];
-    let server = Process::start(&args);
-    eventually("the data directory is locked", async || dir.path().join("lock").exists()).await;
-    assert!(server.terminate().success());
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn server_ignores_sighup() {
     let dir = tempfile::tempdir().unwrap();
     let args = ["serve", "--port", "0", "--peer-port", "0", "--peers", "1", "--data-dir"];
@@ -378,4 +282,106 @@ async fn server_ignores_sighup() {
     assert_eq!(reqwest::get(url.trim()).await.unwrap().status(), 200);
     server.signal(Signal::INT);
     assert!(server.wait().success());
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn health_responds_with_two_thousand_open_sockets() {
+        const SOCKETS: usize = 2_000;
+        if rlimit::raise_limit() < 3 * SOCKETS as u64 {
+            missing("a limit of 6,000 open files");
+        }
+        let app = App::start_limited(
+            UPLOAD_MAX,
+            Limits { connections: 500, connections_per_address: 500, ..Limits::default() },
+        )
+        .await;
+        let mut sockets = Vec::new();
+        for n in 0..SOCKETS {
+            let mut socket = RawClient::connect(app.address).await;
+            // Half of the sockets send a partial request head.
+            if n % 2 == 0 {
+                socket.write("GET / HTTP/1.1\r\nhost:").await;
+            }
+            sockets.push(socket);
+        }
+        assert_eq!(health(&app).await.status, 200);
+        // The oldest connections were evicted.
+        for socket in sockets.iter_mut().take(SOCKETS - 500) {
+            socket.wait_for_close(TIMEOUT).await;
+        }
+        let newest = sockets.last_mut().unwrap();
+        newest.write(format!("{}\r\n", head(&app, "GET /health"))).await;
+        assert_eq!(newest.response().await.status, 200, "the newest connection must be served");
+    }
+
+    #[tokio::test]
+    async fn incomplete_heads_and_idle_connections_time_out() {
+        let limits = Limits { head_time: SHORT_TIMEOUT, idle_time: SHORT_TIMEOUT * 4, ..Limits::default() };
+        let app = App::start_limited(UPLOAD_MAX, limits).await;
+        let mut silent = RawClient::connect(app.address).await;
+        let mut half = RawClient::connect(app.address).await;
+        half.write("GET /health HT").await;
+        assert!(silent.wait_for_close(TIMEOUT).await.is_empty() && half.wait_for_close(TIMEOUT).await.is_empty());
+        let mut dripping = RawClient::connect(app.address).await;
+        let drip = async {
+            // Writes fail once the server closes the connection.
+            while dripping.0.write_all(b"x").await.is_ok() {
+                tokio::time::sleep(SHORT_TIMEOUT / 10).await;
+            }
+        };
+        timeout(TIMEOUT, drip).await.expect("a trickled request head never timed out");
+        let mut kept = RawClient::connect(app.address).await;
+        for _ in 0..2 {
+            kept.write(format!("{}\r\n", head(&app, "GET /health"))).await;
+            assert_eq!(kept.response().await.status, 200);
+        }
+        assert!(kept.wait_for_close(TIMEOUT).await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn stalled_download_is_closed() {
+        let limits = Limits { stall_time: SHORT_TIMEOUT, ..Limits::default() };
+        let app = App::start_limited(64 << 20, limits).await;
+        // Larger than the socket buffers of both ends.
+        let file = app.upload("alice", "a", vec![7; 32 << 20]).await;
+        let mut reader = RawClient::connect(app.address).await;
+        reader.write(format!("{}\r\n", head(&app, &format!("GET /files/{}", file.id)))).await;
+        tokio::time::sleep(SHORT_TIMEOUT * 5).await;
+        let got = reader.wait_for_close(TIMEOUT).await;
+        assert!(got.starts_with(b"HTTP/1.1 200") && got.len() < 32 << 20, "received {} bytes", got.len());
+        let whole = app.get("alice", &format!("/files/{}", file.id)).await.bytes().await.unwrap();
+        assert_eq!(whole.len(), 32 << 20, "an active download must complete");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn restart_with_linked_peers_logs_no_warnings() {
+        let dir = tempfile::tempdir().unwrap();
+        let [port, first, second, third] = free_ports();
+        let peer_port = [first, second, third].into_iter().min().unwrap();
+        let (port, peer_port) = (port.to_string(), peer_port.to_string());
+        let args = ["serve", "--port", &port, "--peer-port", &peer_port, "--peers", "3", "--data-dir"];
+        for _ in 0..10 {
+            let server = Process::start(&[&args[..], &[dir.path().to_str().unwrap()]].concat());
+            server.wait_for_logs(&["[Bridge] forwarding to", "Grapevine is ready"]);
+            let (status, output) = server.stop();
+            let warnings: Vec<String> = output.into_iter().filter(|line| line.contains("WARN")).collect();
+            assert!(status.success());
+            assert!(warnings.iter().all(|line| line.contains("trying the next port")), "{warnings:?}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn shutdown_while_opening_catalogue_is_graceful() {
+        let dir = tempfile::tempdir().unwrap();
+        let catalogue = rusqlite::Connection::open(dir.path().join("grapevine.db")).unwrap();
+        // This lock blocks the server while it opens the catalogue.
+        catalogue.execute_batch("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; CREATE TABLE t (x)").unwrap();
+        let args = ["serve", "--port", "0", "--peer-port", "0", "--data-dir", dir.path().to_str().unwrap()];
+        let server = Process::start(&args);
+        eventually("the data directory is locked", async || dir.path().join("lock").exists()).await;
+        assert!(server.terminate().success());
+    }
 }

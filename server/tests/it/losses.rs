@@ -40,243 +40,6 @@ use crate::bridge::{MockEntryPeer, config, upload_event};
 /// Hang timeout for one step, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn stuck_subscriber_queue_does_not_block_publishing() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("beside_stuck"));
-    drop(broker.publisher().await.unwrap());
-    admin.subscribe_quorum_queue("stuck").await;
-    // Simulate a lost quorum: the queue confirms nothing.
-    rabbit.ctl(&["eval", "ok = ra:stop_server(quorum_queues, {'%2F_stuck', node()})."]).await;
-    let mut publisher = broker.publisher().await.unwrap();
-    for _ in 0..3 {
-        publisher.send(vec![message()]).await.unwrap();
-        let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
-        assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
-    }
-    assert_eq!(admin.depth("beside_stuck").await, 3);
-    // Unbind the stuck queue so that it does not affect other tests.
-    admin.delete_exchange("grapevine.files").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn legacy_exchange_is_replaced_and_unrouted_messages_are_reported() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let admin = AdminClient::on(&rabbit).await;
-    admin.delete_exchange("grapevine.files").await;
-    admin.declare_legacy_topology().await;
-    admin.publish("grapevine.files", "file.uploaded").await;
-    let broker = rabbit.broker_on("upgraded");
-    publish_one(&broker).await;
-    assert_eq!(broker.waiting().await.unwrap(), 1);
-    let monitor = MonitorFixture::on(broker.clone()).await;
-    monitor
-        .wait_for_condition(
-            Condition::UnroutedMessages,
-            &["1 unroutable message(s)", "grapevine republish", "delete_queue"],
-        )
-        .await;
-    admin.delete_queue(LEGACY_UNROUTED).await;
-    monitor.wait_until_cleared(Condition::UnroutedMessages).await;
-    monitor.stop().await;
-    admin.delete_queue("upgraded").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn legacy_exchange_in_use_is_kept() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let admin = AdminClient::on(&rabbit).await;
-    admin.delete_exchange("grapevine.files").await;
-    admin.declare_legacy_topology().await;
-    admin.subscribe_classic_queue("others").await;
-    let broker = rabbit.broker_on("beside");
-    publish_with_copy(&broker, &admin, "others").await;
-    assert_eq!(admin.depth(LEGACY_UNROUTED).await, 0, "a message was unrouted");
-    eventually("the message arrives twice (the bridge deduplicates by ID)", async || admin.depth("beside").await == 2)
-        .await;
-    for queue in ["others", "beside", LEGACY_UNROUTED] {
-        admin.delete_queue(queue).await;
-    }
-    admin.delete_exchange("grapevine.files").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn publish_to_deleted_queue_is_not_confirmed() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("deleted"));
-    let mut publisher = broker.publisher().await.unwrap();
-    admin.delete_queue("deleted").await;
-    let sent = message();
-    publisher.send(vec![sent.clone()]).await.unwrap();
-    let outcomes = publisher.settled().await.unwrap();
-    assert!(matches!(&outcomes[..], [(id, Outcome::NotTaken(_))] if *id == sent.id), "{outcomes:?}");
-    // The retry redeclares the queue.
-    publisher.send(vec![sent.clone()]).await.unwrap();
-    assert_eq!(publisher.settled().await.unwrap(), [(sent.id, Outcome::Taken)]);
-    assert_eq!(admin.depth("deleted").await, 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn delivery_to_subscriber_queue_alone_is_not_confirmed() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("alone"));
-    let mut publisher = broker.publisher().await.unwrap();
-    admin.subscribe_classic_queue("listener").await;
-    admin.delete_queue("alone").await;
-    publisher.send(vec![message()]).await.unwrap();
-    let outcomes = publisher.settled().await.unwrap();
-    assert!(matches!(&outcomes[..], [(_, Outcome::NotTaken(_))]), "{outcomes:?}");
-    wait_for_copy(&mut publisher, &admin, "listener").await;
-    admin.delete_queue("listener").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn deleting_queue_cancels_subscription() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("read"));
-    let mut deliveries = broker.subscribe().await.unwrap();
-    admin.delete_queue("read").await;
-    let ended = timeout(TIMEOUT, deliveries.next()).await.expect("the subscription was not cancelled");
-    assert!(matches!(ended, Err(BrokerError::Cancelled)), "{ended:?}");
-    drop(broker.subscribe().await.unwrap());
-    assert_eq!(admin.depth("read").await, 0, "the queue must be redeclared");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn prefetched_message_is_forwarded_after_queue_deletion() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("held"));
-    let (entry, tasks, hub) = (MockEntryPeer::listen().await, Tasks::default(), Hub::new(10, true));
-    let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
-    tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
-    let mut publisher = broker.publisher().await.unwrap();
-    publisher.send(vec![Message { body: upload_event("held"), ..message() }]).await.unwrap();
-    publisher.settled().await.unwrap();
-    let mut link = entry.accept().await;
-    let (request, id) = link.next_submission().await;
-    admin.delete_queue("held").await;
-    let is_reported = |hub: &Hub| {
-        let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
-        hub.read(|overview| overview.log.iter().any(|entry| down(&entry.event)))
-    };
-    eventually("the bridge reports the broker as down", async || is_reported(&hub)).await;
-    link.send(&PeerMessage::Accepted { request }).await;
-    let forwarded = |event: &Event| matches!(event, Event::FileForwarded { file, .. } if file.as_str() == id);
-    let is_forwarded = || hub.read(|overview| overview.log.iter().any(|entry| forwarded(&entry.event)));
-    eventually("the message is forwarded", async || is_forwarded()).await;
-    eventually("the queue is redeclared", async || broker.waiting().await.is_ok()).await;
-    publish_one(&broker).await;
-    link.next_submission().await;
-    tasks.shut_down(TIMEOUT).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn rejected_message_from_deleted_queue_is_reported() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("lost"));
-    let (entry, tasks, hub) = (MockEntryPeer::listen().await, Tasks::default(), Hub::new(10, true));
-    let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
-    tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
-    let mut publisher = broker.publisher().await.unwrap();
-    let sent = Message { body: upload_event("lost"), ..message() };
-    publisher.send(vec![sent.clone()]).await.unwrap();
-    publisher.settled().await.unwrap();
-    let mut link = entry.accept().await;
-    let (request, _) = link.next_submission().await;
-    admin.delete_queue("lost").await;
-    let is_reported =
-        |wanted: &dyn Fn(&Event) -> bool| hub.read(|overview| overview.log.iter().any(|entry| wanted(&entry.event)));
-    let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
-    eventually("the bridge reports the broker as down", async || is_reported(&down)).await;
-    link.send(&PeerMessage::Refused { request, reason: "no".to_owned() }).await;
-    let dead =
-        |event: &Event| matches!(event, Event::DeadLettered { message_id, .. } if *message_id == sent.id.to_string());
-    eventually("the dead letter is reported", async || is_reported(&dead)).await;
-    tasks.shut_down(TIMEOUT).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn expired_message_is_dead_lettered_and_can_be_requeued() {
-    let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
-    let broker = rabbit.broker_on("expiring");
-    rabbit.ctl(&["set_policy", "--apply-to", "queues", "ttl", "^expiring$", r#"{"message-ttl":1}"#]).await;
-    publish_one(&broker).await;
-    let monitor = MonitorFixture::on(broker.clone()).await;
-    monitor.wait_for_depths(|depths| depths.dead_letters == 1).await;
-    monitor.wait_for_condition(Condition::DeadLetters, &["grapevine.dead", "POST /requeue"]).await;
-    rabbit.ctl(&["clear_policy", "ttl"]).await;
-    assert_eq!(broker.requeue().await.unwrap(), 1);
-    monitor.wait_for_depths(|depths| depths.dead_letters == 0 && depths.bridge.messages > 0).await;
-    monitor.wait_until_cleared(Condition::DeadLetters).await;
-    monitor.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn requeue_takes_only_own_dead_letters_and_keeps_refused_ones() {
-    let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
-    let (admin, own) = (AdminClient::on(&rabbit).await, rabbit.broker_on("own"));
-    let rejects_one = async |broker: &Amqp| {
-        publish_one(broker).await;
-        let mut deliveries = broker.subscribe().await.unwrap();
-        let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
-        deliveries.reject(poison.tag, "poison").await.unwrap();
-        eventually("the message is dead-lettered", async || broker.dead_letters().await.unwrap() == 1).await;
-    };
-    rejects_one(&rabbit.broker_on("gone")).await;
-    admin.delete_queue("gone").await;
-    assert_eq!(own.requeue().await.unwrap(), 0);
-    assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (0, 0));
-    assert_eq!(rabbit.broker_on("gone").requeue().await.unwrap(), 1);
-
-    let crammed = rabbit.broker_on("crammed");
-    rejects_one(&crammed).await;
-    rabbit.ctl(&["set_policy", "--apply-to", "queues", "crammed", "^crammed$", r#"{"max-length":1}"#]).await;
-    fill_queue(&mut crammed.publisher().await.unwrap()).await;
-    let refused = explain(&crammed.requeue().await.unwrap_err());
-    assert!(refused.contains("1 message(s) remain dead-lettered"), "{refused}");
-    assert_eq!(crammed.dead_letters().await.unwrap(), 1);
-    rabbit.ctl(&["clear_policy", "crammed"]).await;
-    assert_eq!(crammed.requeue().await.unwrap(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn dead_letter_of_an_older_server_stays_in_the_shared_queue_until_it_upgrades() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    // Publishing and consuming declare only the queues of 0.1.0. The name is long enough to be hashed.
-    let (admin, older) = (AdminClient::on(&rabbit).await, rabbit.broker_on(&"older".repeat(30)));
-    publish_one(&older).await;
-    let mut deliveries = older.subscribe().await.unwrap();
-    let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
-    deliveries.reject(poison.tag, "poison").await.unwrap();
-    eventually("the message is dead-lettered", async || admin.depth("grapevine.dead").await == 1).await;
-    let newer = rabbit.broker_on("newer");
-    assert_eq!((newer.requeue().await.unwrap(), newer.dead_letters().await.unwrap()), (0, 0));
-    assert_eq!(admin.depth("grapevine.dead").await, 1);
-    assert_eq!(older.requeue().await.unwrap(), 1);
-    assert_eq!(timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap().id, poison.id);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn relay_retries_a_full_queue_without_reconnecting() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("full"));
-    rabbit.ctl(&["set_policy", "--apply-to", "queues", "length", "^full$", r#"{"max-length":1}"#]).await;
-    let taken = fill_queue(&mut broker.publisher().await.unwrap()).await;
-    assert_eq!(admin.depth("full").await, taken, "every confirmed message must be queued");
-
-    let (dir, hub, tasks) = (tempfile::tempdir().unwrap(), Hub::new(10, true), Tasks::default());
-    let store = Store::open(dir.path(), StoreConfig::default(), hub.clone()).await.unwrap();
-    store_file(&store).await;
-    let proxy = Proxy::recording(rabbit.port());
-    let proxied = Amqp::new(&format!("amqp://127.0.0.1:{}/%2f", proxy.port), "full").unwrap();
-    tasks.spawn(relay::run(store.clone(), proxied, hub, watch::channel(None).1, tasks.token().clone()));
-    eventually("the message is retried", async || proxy.count("file_id") > 3).await;
-    rabbit.ctl(&["clear_policy", "length"]).await;
-    eventually("the message is queued", async || admin.depth("full").await == taken + 1).await;
-    assert_eq!(proxy.count("grapevine relay"), 1, "each connection sends its name once");
-    tasks.shut_down(TIMEOUT).await;
-}
-
 /// Publishes until the queue is full and returns the number of confirmed messages.
 async fn fill_queue(publisher: &mut AmqpPublisher) -> u32 {
     for taken in 0..100 {
@@ -291,26 +54,6 @@ async fn fill_queue(publisher: &mut AmqpPublisher) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_letter_survives_missing_dead_letter_queue() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("poisoned"));
-    // RabbitMQ's default retry interval is 3 minutes.
-    let sooner = "application:set_env(rabbit, dead_letter_worker_publisher_confirm_timeout, 500).";
-    rabbit.ctl(&["eval", sooner]).await;
-    publish_one(&broker).await;
-    let mut deliveries = broker.subscribe().await.unwrap();
-    admin.delete_queue("grapevine.dead").await;
-    let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
-    deliveries.reject(poison.tag, "poison").await.unwrap();
-    // The monitor redeclares the dead-letter queue when it connects.
-    let monitor = MonitorFixture::on(broker).await;
-    monitor.wait_for_depths(|depths| depths.dead_letters == 1).await;
-    monitor.stop().await;
-    // Restore the default: fast retries could duplicate the dead letters of other tests.
-    rabbit.ctl(&["eval", &sooner.replace("500", "180000")]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn incompatible_queue_error_names_the_remedy() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let admin = AdminClient::on(&rabbit).await;
@@ -322,168 +65,6 @@ async fn incompatible_queue_error_names_the_remedy() {
         let text = error.to_string();
         assert!(text.contains("rabbitmqctl delete_queue foreign") && text.contains("inequivalent arg"), "{text}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn purged_change_is_reported_and_republished() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("purged"));
-    publish_one(&broker).await;
-    let monitor = MonitorFixture::on(broker.clone()).await;
-    let file = store_published_file(&monitor.store).await;
-    monitor.hub.emit(Event::Bridge { state: PartState::Up });
-    monitor.wait_for_condition(Condition::QueueUnread, &["purged"]).await;
-    monitor.wait_for_depths(|depths| depths.bridge.messages == 1).await;
-    assert!(!monitor.has(Condition::ChangesVanished), "the change is still queued");
-    assert!(monitor.store.outbox_files().await.unwrap().is_empty(), "a queued change must not be republished");
-    admin.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
-    monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "grapevine republish"]).await;
-    assert_eq!(monitor.store.outbox_files().await.unwrap(), [file.clone()].into());
-    let deliveries = broker.subscribe().await.unwrap();
-    monitor.wait_until_cleared(Condition::QueueUnread).await;
-    drop(deliveries);
-    let entry = ([127, 0, 0, 1], 9001).into();
-    monitor.hub.emit(Event::FileForwarded { file, version: Version::FIRST, entry, owner: None });
-    monitor.wait_until_cleared(Condition::ChangesVanished).await;
-    monitor.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn purge_before_restart_is_reported() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let broker = rabbit.broker_on("purged_before");
-    drop(broker.publisher().await.unwrap());
-    let (dir, hub) = (tempfile::tempdir().unwrap(), Hub::new(10, true));
-    let store = Store::open(dir.path(), StoreConfig::default(), hub).await.unwrap();
-    let gone = store_published_file(&store).await;
-    // This change is still in the outbox, so it is not missing.
-    store_file(&store).await;
-    let monitor = MonitorFixture::with(broker, store, dir);
-    monitor.hub.emit(Event::Bridge { state: PartState::Up });
-    monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "purged", "grapevine republish"]).await;
-    monitor.hub.emit(first_version_applied(gone));
-    monitor.wait_until_cleared(Condition::ChangesVanished).await;
-    monitor.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn competing_consumer_is_reported_only_when_changes_go_missing() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let broker = rabbit.broker_on("taken");
-    let mut readers = [broker.subscribe().await.unwrap(), broker.subscribe().await.unwrap()];
-    let monitor = MonitorFixture::on(broker.clone()).await;
-    monitor.hub.emit(Event::Bridge { state: PartState::Up });
-    publish_one(&broker).await;
-    let [one, other] = &mut readers;
-    let taken = timeout(TIMEOUT, async {
-        tokio::select! { taken = one.next() => taken, taken = other.next() => taken }
-    });
-    taken.await.expect("neither consumer received the message").unwrap();
-    // Both consumers could be external bridges that forward to this server's peers.
-    let came = store_file(&monitor.store).await;
-    monitor.hub.emit(first_version_applied(came));
-    confirm_outbox(&monitor.store).await;
-    monitor.wait_for_depths(|depths| depths.bridge.messages == 0 && depths.bridge.consumers == 2).await;
-    assert!(!monitor.has(Condition::QueueShared) && !monitor.has(Condition::ChangesVanished));
-    monitor.alone_from.send_replace(Some(Instant::now()));
-    monitor.wait_for_depths(|_| true).await;
-    assert!(!monitor.has(Condition::QueueShared), "nothing is missing");
-    let gone = store_published_file(&monitor.store).await;
-    monitor
-        .wait_for_condition(Condition::QueueShared, &["1 change(s)", "taken", "--queue", "grapevine republish"])
-        .await;
-    assert!(!monitor.has(Condition::ChangesVanished), "QueueShared already explains the loss");
-    monitor.hub.emit(first_version_applied(gone));
-    monitor.wait_until_cleared(Condition::QueueShared).await;
-    monitor.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let url = rabbit.url();
-    let parts = ["--amqp-url", &url, "--queue", "shared"];
-    let fleet = Fleet::open(1, &parts);
-    let other = Fleet::open(1, &parts);
-    for fleet in [&fleet, &other] {
-        fleet.server.process().wait_for_log("queue shared has 1 consumer(s) besides");
-    }
-    // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
-    let mut files = Vec::new();
-    for n in 0..6 {
-        files.push(fleet.upload(&format!("file {n}"), &[n]).await);
-    }
-    for (fleet, file) in [&fleet, &other].iter().flat_map(|fleet| files.iter().map(move |file| (fleet, file))) {
-        fleet.server.process().wait_for_log(applied(&file.id));
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn previous_queue_is_reported_until_deleted() {
-    let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
-    let admin = AdminClient::on(&rabbit).await;
-    let monitor = MonitorFixture::on(rabbit.broker_on("one")).await;
-    monitor.wait_for_depths(|_| true).await;
-    let (store, dir) = monitor.stop().await;
-    let monitor = MonitorFixture::with(rabbit.broker_on("two"), store, dir);
-    monitor.wait_for_condition(Condition::FormerQueue, &["one (0 messages)", "`rabbitmqctl delete_queue one`"]).await;
-    admin.delete_queue("one").await;
-    monitor.wait_until_cleared(Condition::FormerQueue).await;
-    monitor.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn broker_alarm_is_reported_while_active() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let broker = rabbit.broker_on("alarmed");
-    let monitor = MonitorFixture::on(broker.clone()).await;
-    let mut publisher = broker.publisher().await.unwrap();
-    rabbit.ctl(&["set_vm_memory_high_watermark", "0"]).await;
-    publisher.send(vec![message()]).await.unwrap();
-    let (cleared, has_cleared) = tokio::sync::oneshot::channel();
-    let settling = async {
-        let outcomes = publisher.settled().await.unwrap();
-        assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
-        // The confirm can overtake the end of the alarm, so keep polling the idle publisher, as the relay does.
-        tokio::select! {
-            outcomes = publisher.settled() => panic!("unexpected {outcomes:?}"),
-            result = has_cleared => result.unwrap(),
-        }
-    };
-    let watching = async {
-        monitor.wait_for_condition(Condition::BrokerAlarm, &["low on memory"]).await;
-        rabbit.ctl(&["set_vm_memory_high_watermark", "0.4"]).await;
-        monitor.wait_until_cleared(Condition::BrokerAlarm).await;
-        cleared.send(()).unwrap();
-    };
-    timeout(2 * TIMEOUT, async { tokio::join!(settling, watching) })
-        .await
-        .expect("publishing did not resume after the alarm");
-    monitor.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unresponsive_broker_makes_ready_report_null_depths() {
-    let rabbit = SharedRabbit::lease(Access::Exclusive).await;
-    let admin = AdminClient::on(&rabbit).await;
-    admin.publish("", "grapevine.dead").await;
-    eventually("the dead letter is queued", async || admin.depth("grapevine.dead").await == 1).await;
-    let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "ready"]);
-    let file = fleet.upload("README.md", b"one").await;
-    assert_eq!(file.peers_reached, None);
-    let ready = async || fleet.get::<ReadyOut>("/ready").await;
-    eventually("/ready counts the message", async || ready().await.queue == Some(1)).await;
-    assert_eq!(ready().await.dead_letters, Some(1));
-    let topology: TopologyOut = fleet.get("/topology").await;
-    assert_eq!((topology.peers.len(), topology.links.len()), (1, 0), "expected only the origin peer");
-    let unread = |ready: &ReadyOut| ready.conditions.iter().any(|raised| raised.name == Condition::QueueUnread);
-    eventually("QueueUnread is raised", async || unread(&ready().await)).await;
-    rabbit.freeze();
-    assert_eq!(ready().await.queue, Some(1), "/ready must use the cached depth without waiting for the broker");
-    eventually("the queue depth becomes null", async || ready().await.queue.is_none()).await;
-    assert_eq!(ready().await.dead_letters, None);
-    rabbit.thaw();
-    eventually("the queue depth is reported again", async || ready().await.queue == Some(1)).await;
 }
 
 fn message() -> Message {
@@ -669,5 +250,432 @@ impl MonitorFixture {
     async fn stop(self) -> (Store, tempfile::TempDir) {
         self.tasks.shut_down(TIMEOUT).await;
         (self.store, self.dir)
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn stuck_subscriber_queue_does_not_block_publishing() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("beside_stuck"));
+        drop(broker.publisher().await.unwrap());
+        admin.subscribe_quorum_queue("stuck").await;
+        // Simulate a lost quorum: the queue confirms nothing.
+        rabbit.ctl(&["eval", "ok = ra:stop_server(quorum_queues, {'%2F_stuck', node()})."]).await;
+        let mut publisher = broker.publisher().await.unwrap();
+        for _ in 0..3 {
+            publisher.send(vec![message()]).await.unwrap();
+            let outcomes = timeout(TIMEOUT, publisher.settled()).await.expect("no publisher confirm").unwrap();
+            assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
+        }
+        assert_eq!(admin.depth("beside_stuck").await, 3);
+        // Unbind the stuck queue so that it does not affect other tests.
+        admin.delete_exchange("grapevine.files").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn legacy_exchange_is_replaced_and_unrouted_messages_are_reported() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let admin = AdminClient::on(&rabbit).await;
+        admin.delete_exchange("grapevine.files").await;
+        admin.declare_legacy_topology().await;
+        admin.publish("grapevine.files", "file.uploaded").await;
+        let broker = rabbit.broker_on("upgraded");
+        publish_one(&broker).await;
+        assert_eq!(broker.waiting().await.unwrap(), 1);
+        let monitor = MonitorFixture::on(broker.clone()).await;
+        monitor
+            .wait_for_condition(
+                Condition::UnroutedMessages,
+                &["1 unroutable message(s)", "grapevine republish", "delete_queue"],
+            )
+            .await;
+        admin.delete_queue(LEGACY_UNROUTED).await;
+        monitor.wait_until_cleared(Condition::UnroutedMessages).await;
+        monitor.stop().await;
+        admin.delete_queue("upgraded").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn legacy_exchange_in_use_is_kept() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let admin = AdminClient::on(&rabbit).await;
+        admin.delete_exchange("grapevine.files").await;
+        admin.declare_legacy_topology().await;
+        admin.subscribe_classic_queue("others").await;
+        let broker = rabbit.broker_on("beside");
+        publish_with_copy(&broker, &admin, "others").await;
+        assert_eq!(admin.depth(LEGACY_UNROUTED).await, 0, "a message was unrouted");
+        eventually("the message arrives twice (the bridge deduplicates by ID)", async || {
+            admin.depth("beside").await == 2
+        })
+        .await;
+        for queue in ["others", "beside", LEGACY_UNROUTED] {
+            admin.delete_queue(queue).await;
+        }
+        admin.delete_exchange("grapevine.files").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn publish_to_deleted_queue_is_not_confirmed() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("deleted"));
+        let mut publisher = broker.publisher().await.unwrap();
+        admin.delete_queue("deleted").await;
+        let sent = message();
+        publisher.send(vec![sent.clone()]).await.unwrap();
+        let outcomes = publisher.settled().await.unwrap();
+        assert!(matches!(&outcomes[..], [(id, Outcome::NotTaken(_))] if *id == sent.id), "{outcomes:?}");
+        // The retry redeclares the queue.
+        publisher.send(vec![sent.clone()]).await.unwrap();
+        assert_eq!(publisher.settled().await.unwrap(), [(sent.id, Outcome::Taken)]);
+        assert_eq!(admin.depth("deleted").await, 1);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn delivery_to_subscriber_queue_alone_is_not_confirmed() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("alone"));
+        let mut publisher = broker.publisher().await.unwrap();
+        admin.subscribe_classic_queue("listener").await;
+        admin.delete_queue("alone").await;
+        publisher.send(vec![message()]).await.unwrap();
+        let outcomes = publisher.settled().await.unwrap();
+        assert!(matches!(&outcomes[..], [(_, Outcome::NotTaken(_))]), "{outcomes:?}");
+        wait_for_copy(&mut publisher, &admin, "listener").await;
+        admin.delete_queue("listener").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deleting_queue_cancels_subscription() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("read"));
+        let mut deliveries = broker.subscribe().await.unwrap();
+        admin.delete_queue("read").await;
+        let ended = timeout(TIMEOUT, deliveries.next()).await.expect("the subscription was not cancelled");
+        assert!(matches!(ended, Err(BrokerError::Cancelled)), "{ended:?}");
+        drop(broker.subscribe().await.unwrap());
+        assert_eq!(admin.depth("read").await, 0, "the queue must be redeclared");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn prefetched_message_is_forwarded_after_queue_deletion() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("held"));
+        let (entry, tasks, hub) = (MockEntryPeer::listen().await, Tasks::default(), Hub::new(10, true));
+        let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
+        tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
+        let mut publisher = broker.publisher().await.unwrap();
+        publisher.send(vec![Message { body: upload_event("held"), ..message() }]).await.unwrap();
+        publisher.settled().await.unwrap();
+        let mut link = entry.accept().await;
+        let (request, id) = link.next_submission().await;
+        admin.delete_queue("held").await;
+        let is_reported = |hub: &Hub| {
+            let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
+            hub.read(|overview| overview.log.iter().any(|entry| down(&entry.event)))
+        };
+        eventually("the bridge reports the broker as down", async || is_reported(&hub)).await;
+        link.send(&PeerMessage::Accepted { request }).await;
+        let forwarded = |event: &Event| matches!(event, Event::FileForwarded { file, .. } if file.as_str() == id);
+        let is_forwarded = || hub.read(|overview| overview.log.iter().any(|entry| forwarded(&entry.event)));
+        eventually("the message is forwarded", async || is_forwarded()).await;
+        eventually("the queue is redeclared", async || broker.waiting().await.is_ok()).await;
+        publish_one(&broker).await;
+        link.next_submission().await;
+        tasks.shut_down(TIMEOUT).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn rejected_message_from_deleted_queue_is_reported() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("lost"));
+        let (entry, tasks, hub) = (MockEntryPeer::listen().await, Tasks::default(), Hub::new(10, true));
+        let (_entries, receiver) = watch::channel(vec![entry.addr.into()]);
+        tasks.spawn(bridge::run(broker.clone(), receiver, Some(hub.clone()), config(), tasks.token().clone()));
+        let mut publisher = broker.publisher().await.unwrap();
+        let sent = Message { body: upload_event("lost"), ..message() };
+        publisher.send(vec![sent.clone()]).await.unwrap();
+        publisher.settled().await.unwrap();
+        let mut link = entry.accept().await;
+        let (request, _) = link.next_submission().await;
+        admin.delete_queue("lost").await;
+        let is_reported = |wanted: &dyn Fn(&Event) -> bool| {
+            hub.read(|overview| overview.log.iter().any(|entry| wanted(&entry.event)))
+        };
+        let down = |event: &Event| matches!(event, Event::Bridge { state: PartState::Down { .. } });
+        eventually("the bridge reports the broker as down", async || is_reported(&down)).await;
+        link.send(&PeerMessage::Refused { request, reason: "no".to_owned() }).await;
+        let dead = |event: &Event| matches!(event, Event::DeadLettered { message_id, .. } if *message_id == sent.id.to_string());
+        eventually("the dead letter is reported", async || is_reported(&dead)).await;
+        tasks.shut_down(TIMEOUT).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn expired_message_is_dead_lettered_and_can_be_requeued() {
+        let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
+        let broker = rabbit.broker_on("expiring");
+        rabbit.ctl(&["set_policy", "--apply-to", "queues", "ttl", "^expiring$", r#"{"message-ttl":1}"#]).await;
+        publish_one(&broker).await;
+        let monitor = MonitorFixture::on(broker.clone()).await;
+        monitor.wait_for_depths(|depths| depths.dead_letters == 1).await;
+        monitor.wait_for_condition(Condition::DeadLetters, &["grapevine.dead", "POST /requeue"]).await;
+        rabbit.ctl(&["clear_policy", "ttl"]).await;
+        assert_eq!(broker.requeue().await.unwrap(), 1);
+        monitor.wait_for_depths(|depths| depths.dead_letters == 0 && depths.bridge.messages > 0).await;
+        monitor.wait_until_cleared(Condition::DeadLetters).await;
+        monitor.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn requeue_takes_only_own_dead_letters_and_keeps_refused_ones() {
+        let rabbit = SharedRabbit::lease(Access::DeadLetters).await;
+        let (admin, own) = (AdminClient::on(&rabbit).await, rabbit.broker_on("own"));
+        let rejects_one = async |broker: &Amqp| {
+            publish_one(broker).await;
+            let mut deliveries = broker.subscribe().await.unwrap();
+            let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
+            deliveries.reject(poison.tag, "poison").await.unwrap();
+            eventually("the message is dead-lettered", async || broker.dead_letters().await.unwrap() == 1).await;
+        };
+        rejects_one(&rabbit.broker_on("gone")).await;
+        admin.delete_queue("gone").await;
+        assert_eq!(own.requeue().await.unwrap(), 0);
+        assert_eq!((own.waiting().await.unwrap(), own.dead_letters().await.unwrap()), (0, 0));
+        assert_eq!(rabbit.broker_on("gone").requeue().await.unwrap(), 1);
+
+        let crammed = rabbit.broker_on("crammed");
+        rejects_one(&crammed).await;
+        rabbit.ctl(&["set_policy", "--apply-to", "queues", "crammed", "^crammed$", r#"{"max-length":1}"#]).await;
+        fill_queue(&mut crammed.publisher().await.unwrap()).await;
+        let refused = explain(&crammed.requeue().await.unwrap_err());
+        assert!(refused.contains("1 message(s) remain dead-lettered"), "{refused}");
+        assert_eq!(crammed.dead_letters().await.unwrap(), 1);
+        rabbit.ctl(&["clear_policy", "crammed"]).await;
+        assert_eq!(crammed.requeue().await.unwrap(), 1);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dead_letter_of_an_older_server_stays_in_the_shared_queue_until_it_upgrades() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        // Publishing and consuming declare only the queues of 0.1.0. The name is long enough to be hashed.
+        let (admin, older) = (AdminClient::on(&rabbit).await, rabbit.broker_on(&"older".repeat(30)));
+        publish_one(&older).await;
+        let mut deliveries = older.subscribe().await.unwrap();
+        let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
+        deliveries.reject(poison.tag, "poison").await.unwrap();
+        eventually("the message is dead-lettered", async || admin.depth("grapevine.dead").await == 1).await;
+        let newer = rabbit.broker_on("newer");
+        assert_eq!((newer.requeue().await.unwrap(), newer.dead_letters().await.unwrap()), (0, 0));
+        assert_eq!(admin.depth("grapevine.dead").await, 1);
+        assert_eq!(older.requeue().await.unwrap(), 1);
+        assert_eq!(timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap().id, poison.id);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn relay_retries_a_full_queue_without_reconnecting() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("full"));
+        rabbit.ctl(&["set_policy", "--apply-to", "queues", "length", "^full$", r#"{"max-length":1}"#]).await;
+        let taken = fill_queue(&mut broker.publisher().await.unwrap()).await;
+        assert_eq!(admin.depth("full").await, taken, "every confirmed message must be queued");
+
+        let (dir, hub, tasks) = (tempfile::tempdir().unwrap(), Hub::new(10, true), Tasks::default());
+        let store = Store::open(dir.path(), StoreConfig::default(), hub.clone()).await.unwrap();
+        store_file(&store).await;
+        let proxy = Proxy::recording(rabbit.port());
+        let proxied = Amqp::new(&format!("amqp://127.0.0.1:{}/%2f", proxy.port), "full").unwrap();
+        tasks.spawn(relay::run(store.clone(), proxied, hub, watch::channel(None).1, tasks.token().clone()));
+        eventually("the message is retried", async || proxy.count("file_id") > 3).await;
+        rabbit.ctl(&["clear_policy", "length"]).await;
+        eventually("the message is queued", async || admin.depth("full").await == taken + 1).await;
+        assert_eq!(proxy.count("grapevine relay"), 1, "each connection sends its name once");
+        tasks.shut_down(TIMEOUT).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dead_letter_survives_missing_dead_letter_queue() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("poisoned"));
+        // RabbitMQ's default retry interval is 3 minutes.
+        let sooner = "application:set_env(rabbit, dead_letter_worker_publisher_confirm_timeout, 500).";
+        rabbit.ctl(&["eval", sooner]).await;
+        publish_one(&broker).await;
+        let mut deliveries = broker.subscribe().await.unwrap();
+        admin.delete_queue("grapevine.dead").await;
+        let poison = timeout(TIMEOUT, deliveries.next()).await.unwrap().unwrap();
+        deliveries.reject(poison.tag, "poison").await.unwrap();
+        // The monitor redeclares the dead-letter queue when it connects.
+        let monitor = MonitorFixture::on(broker).await;
+        monitor.wait_for_depths(|depths| depths.dead_letters == 1).await;
+        monitor.stop().await;
+        // Restore the default: fast retries could duplicate the dead letters of other tests.
+        rabbit.ctl(&["eval", &sooner.replace("500", "180000")]).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn purged_change_is_reported_and_republished() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let (admin, broker) = (AdminClient::on(&rabbit).await, rabbit.broker_on("purged"));
+        publish_one(&broker).await;
+        let monitor = MonitorFixture::on(broker.clone()).await;
+        let file = store_published_file(&monitor.store).await;
+        monitor.hub.emit(Event::Bridge { state: PartState::Up });
+        monitor.wait_for_condition(Condition::QueueUnread, &["purged"]).await;
+        monitor.wait_for_depths(|depths| depths.bridge.messages == 1).await;
+        assert!(!monitor.has(Condition::ChangesVanished), "the change is still queued");
+        assert!(monitor.store.outbox_files().await.unwrap().is_empty(), "a queued change must not be republished");
+        admin.channel.queue_purge("purged".into(), QueuePurgeOptions::default()).await.unwrap();
+        monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "grapevine republish"]).await;
+        assert_eq!(monitor.store.outbox_files().await.unwrap(), [file.clone()].into());
+        let deliveries = broker.subscribe().await.unwrap();
+        monitor.wait_until_cleared(Condition::QueueUnread).await;
+        drop(deliveries);
+        let entry = ([127, 0, 0, 1], 9001).into();
+        monitor.hub.emit(Event::FileForwarded { file, version: Version::FIRST, entry, owner: None });
+        monitor.wait_until_cleared(Condition::ChangesVanished).await;
+        monitor.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn purge_before_restart_is_reported() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let broker = rabbit.broker_on("purged_before");
+        drop(broker.publisher().await.unwrap());
+        let (dir, hub) = (tempfile::tempdir().unwrap(), Hub::new(10, true));
+        let store = Store::open(dir.path(), StoreConfig::default(), hub).await.unwrap();
+        let gone = store_published_file(&store).await;
+        // This change is still in the outbox, so it is not missing.
+        store_file(&store).await;
+        let monitor = MonitorFixture::with(broker, store, dir);
+        monitor.hub.emit(Event::Bridge { state: PartState::Up });
+        monitor.wait_for_condition(Condition::ChangesVanished, &["1 change(s)", "purged", "grapevine republish"]).await;
+        monitor.hub.emit(first_version_applied(gone));
+        monitor.wait_until_cleared(Condition::ChangesVanished).await;
+        monitor.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn competing_consumer_is_reported_only_when_changes_go_missing() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let broker = rabbit.broker_on("taken");
+        let mut readers = [broker.subscribe().await.unwrap(), broker.subscribe().await.unwrap()];
+        let monitor = MonitorFixture::on(broker.clone()).await;
+        monitor.hub.emit(Event::Bridge { state: PartState::Up });
+        publish_one(&broker).await;
+        let [one, other] = &mut readers;
+        let taken = timeout(TIMEOUT, async {
+            tokio::select! { taken = one.next() => taken, taken = other.next() => taken }
+        });
+        taken.await.expect("neither consumer received the message").unwrap();
+        // Both consumers could be external bridges that forward to this server's peers.
+        let came = store_file(&monitor.store).await;
+        monitor.hub.emit(first_version_applied(came));
+        confirm_outbox(&monitor.store).await;
+        monitor.wait_for_depths(|depths| depths.bridge.messages == 0 && depths.bridge.consumers == 2).await;
+        assert!(!monitor.has(Condition::QueueShared) && !monitor.has(Condition::ChangesVanished));
+        monitor.alone_from.send_replace(Some(Instant::now()));
+        monitor.wait_for_depths(|_| true).await;
+        assert!(!monitor.has(Condition::QueueShared), "nothing is missing");
+        let gone = store_published_file(&monitor.store).await;
+        monitor
+            .wait_for_condition(Condition::QueueShared, &["1 change(s)", "taken", "--queue", "grapevine republish"])
+            .await;
+        assert!(!monitor.has(Condition::ChangesVanished), "QueueShared already explains the loss");
+        monitor.hub.emit(first_version_applied(gone));
+        monitor.wait_until_cleared(Condition::QueueShared).await;
+        monitor.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let url = rabbit.url();
+        let parts = ["--amqp-url", &url, "--queue", "shared"];
+        let fleet = Fleet::open(1, &parts);
+        let other = Fleet::open(1, &parts);
+        for fleet in [&fleet, &other] {
+            fleet.server.process().wait_for_log("queue shared has 1 consumer(s) besides");
+        }
+        // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
+        let mut files = Vec::new();
+        for n in 0..6 {
+            files.push(fleet.upload(&format!("file {n}"), &[n]).await);
+        }
+        for (fleet, file) in [&fleet, &other].iter().flat_map(|fleet| files.iter().map(move |file| (fleet, file))) {
+            fleet.server.process().wait_for_log(applied(&file.id));
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn previous_queue_is_reported_until_deleted() {
+        let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
+        let admin = AdminClient::on(&rabbit).await;
+        let monitor = MonitorFixture::on(rabbit.broker_on("one")).await;
+        monitor.wait_for_depths(|_| true).await;
+        let (store, dir) = monitor.stop().await;
+        let monitor = MonitorFixture::with(rabbit.broker_on("two"), store, dir);
+        monitor
+            .wait_for_condition(Condition::FormerQueue, &["one (0 messages)", "`rabbitmqctl delete_queue one`"])
+            .await;
+        admin.delete_queue("one").await;
+        monitor.wait_until_cleared(Condition::FormerQueue).await;
+        monitor.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn broker_alarm_is_reported_while_active() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let broker = rabbit.broker_on("alarmed");
+        let monitor = MonitorFixture::on(broker.clone()).await;
+        let mut publisher = broker.publisher().await.unwrap();
+        rabbit.ctl(&["set_vm_memory_high_watermark", "0"]).await;
+        publisher.send(vec![message()]).await.unwrap();
+        let (cleared, has_cleared) = tokio::sync::oneshot::channel();
+        let settling = async {
+            let outcomes = publisher.settled().await.unwrap();
+            assert!(matches!(&outcomes[..], [(_, Outcome::Taken)]), "{outcomes:?}");
+            // The confirm can overtake the end of the alarm, so keep polling the idle publisher, as the relay does.
+            tokio::select! {
+                outcomes = publisher.settled() => panic!("unexpected {outcomes:?}"),
+                result = has_cleared => result.unwrap(),
+            }
+        };
+        let watching = async {
+            monitor.wait_for_condition(Condition::BrokerAlarm, &["low on memory"]).await;
+            rabbit.ctl(&["set_vm_memory_high_watermark", "0.4"]).await;
+            monitor.wait_until_cleared(Condition::BrokerAlarm).await;
+            cleared.send(()).unwrap();
+        };
+        timeout(2 * TIMEOUT, async { tokio::join!(settling, watching) })
+            .await
+            .expect("publishing did not resume after the alarm");
+        monitor.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unresponsive_broker_makes_ready_report_null_depths() {
+        let rabbit = SharedRabbit::lease(Access::Exclusive).await;
+        let admin = AdminClient::on(&rabbit).await;
+        admin.publish("", "grapevine.dead").await;
+        eventually("the dead letter is queued", async || admin.depth("grapevine.dead").await == 1).await;
+        let fleet = Fleet::open(0, &["--no-bridge", "--amqp-url", &rabbit.url(), "--queue", "ready"]);
+        let file = fleet.upload("README.md", b"one").await;
+        assert_eq!(file.peers_reached, None);
+        let ready = async || fleet.get::<ReadyOut>("/ready").await;
+        eventually("/ready counts the message", async || ready().await.queue == Some(1)).await;
+        assert_eq!(ready().await.dead_letters, Some(1));
+        let topology: TopologyOut = fleet.get("/topology").await;
+        assert_eq!((topology.peers.len(), topology.links.len()), (1, 0), "expected only the origin peer");
+        let unread = |ready: &ReadyOut| ready.conditions.iter().any(|raised| raised.name == Condition::QueueUnread);
+        eventually("QueueUnread is raised", async || unread(&ready().await)).await;
+        rabbit.freeze();
+        assert_eq!(ready().await.queue, Some(1), "/ready must use the cached depth without waiting for the broker");
+        eventually("the queue depth becomes null", async || ready().await.queue.is_none()).await;
+        assert_eq!(ready().await.dead_letters, None);
+        rabbit.thaw();
+        eventually("the queue depth is reported again", async || ready().await.queue == Some(1)).await;
     }
 }

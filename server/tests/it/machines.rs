@@ -55,13 +55,6 @@ fn check_propagation(machines: &[Machine; 2], wildcard: &str, loopback: &str, se
     third.wait_for_log("[P2P] event applied first -> v1");
 }
 
-#[test]
-fn wildcard_peers_connect_across_machines() {
-    let machines = two_machines();
-    check_propagation(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");
-    check_propagation(&machines, "::", "[::1]", "[fd77:1::1]");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn machine_behind_nat_is_done() {
     require(&["curl"]);
@@ -95,4 +88,15 @@ async fn machine_behind_nat_is_done() {
         states(&rollout) == [("nat", RolloutState::Done)] && rollout.machines[0].held_bytes == Some(file.size_bytes)
     })
     .await;
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn wildcard_peers_connect_across_machines() {
+        let machines = two_machines();
+        check_propagation(&machines, "0.0.0.0", "127.0.0.1", "10.77.0.1");
+        check_propagation(&machines, "::", "[::1]", "[fd77:1::1]");
+    }
 }

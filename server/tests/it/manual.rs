@@ -197,23 +197,6 @@ async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
     readme.run_lab();
 }
 
-#[tokio::test]
-async fn fleet_examples_check_and_forget_a_machine() {
-    let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-    let [status, .., list, forget] = examples::<16>("docs/ROLLOUTS.md", &[]);
-    let _server = machine.serve(api, local);
-    let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
-    let peer = machine.start(&peer, "[Status] reporting");
-    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-    machine.run("curl -s $GRAPEVINE_URL/files -H 'X-User-Id: alice' -F 'uploaded=@README.md;filename=app.conf'");
-    assert!(machine.run(&status).contains("2 of 2 machines done"));
-    assert!(peer.terminate().success());
-    let is_stopped = |line: &str| line.contains("web-2") && line.contains("stopped");
-    eventually("the peer is listed as stopped", async || machine.run(&list).lines().any(is_stopped)).await;
-    machine.run(&forget);
-    assert!(!machine.run(&list).contains("web-2"));
-}
-
 #[test]
 fn monitoring_examples_run() {
     let (machine, [ops]) = (Machine::new(), free_ports());
@@ -350,20 +333,6 @@ async fn configuration_file_starts_a_server_and_a_peer() {
 }
 
 #[test]
-fn api_examples_run_in_order() {
-    let machine = Machine::new();
-    let [api] = free_ports();
-    let _server = machine.serve(api, 0);
-    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-    for block in examples::<9>("docs/API.md", &[(8000, api)]) {
-        machine.run(&block);
-    }
-    assert_eq!(machine.read("first.txt"), "first draft\n");
-    assert_eq!(machine.read("latest.txt"), "second draft\n");
-    assert_eq!(machine.run(r#"curl -s $API/files -H "$AUTH""#), "[]");
-}
-
-#[test]
 fn dashboard_examples_run() {
     let (machine, [ui, local, _origin]) = (Machine::new(), free_ports());
     let [lab, simulate, peer] = examples("docs/DASHBOARD.md", &[(8001, ui), (9001, local), (9201, 0)]);
@@ -442,5 +411,40 @@ async fn troubleshooting_covers_every_condition() {
     let page = fs::read_to_string(root().join("docs/TROUBLESHOOTING.md")).unwrap();
     for code in codes.iter().map(|code| code.as_str().unwrap()) {
         assert!(page.contains(&format!("# `{code}`\n")), "TROUBLESHOOTING.md has no section for {code}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn fleet_examples_check_and_forget_a_machine() {
+        let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
+        let [status, .., list, forget] = examples::<16>("docs/ROLLOUTS.md", &[]);
+        let _server = machine.serve(api, local);
+        let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
+        let peer = machine.start(&peer, "[Status] reporting");
+        machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
+        machine.run("curl -s $GRAPEVINE_URL/files -H 'X-User-Id: alice' -F 'uploaded=@README.md;filename=app.conf'");
+        assert!(machine.run(&status).contains("2 of 2 machines done"));
+        assert!(peer.terminate().success());
+        let is_stopped = |line: &str| line.contains("web-2") && line.contains("stopped");
+        eventually("the peer is listed as stopped", async || machine.run(&list).lines().any(is_stopped)).await;
+        machine.run(&forget);
+        assert!(!machine.run(&list).contains("web-2"));
+    }
+
+    #[test]
+    fn api_examples_run_in_order() {
+        let machine = Machine::new();
+        let [api] = free_ports();
+        let _server = machine.serve(api, 0);
+        machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
+        for block in examples::<9>("docs/API.md", &[(8000, api)]) {
+            machine.run(&block);
+        }
+        assert_eq!(machine.read("first.txt"), "first draft\n");
+        assert_eq!(machine.read("latest.txt"), "second draft\n");
+        assert_eq!(machine.run(r#"curl -s $API/files -H "$AUTH""#), "[]");
     }
 }

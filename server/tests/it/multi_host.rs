@@ -186,189 +186,204 @@ async fn each_host_serves_changes_and_reports_the_other_hosts_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idempotency_key_holds_across_hosts_while_in_flight_and_afterwards() {
-    let storage = Storage::new();
-    let [a, b] = storage.two_hosts(&[]);
-    let upload = async |host: &Fleet| {
-        let request = host.request(Method::POST, "/files").header("Idempotency-Key", "k");
-        request.multipart(form("a", b"one")).send().await.unwrap()
-    };
-    let stalled = begin_upload(&a, "k", 10).await;
-    eventually("the key is claimed", async || storage.count("claims") == 1).await;
-    assert_problem(upload(&b).await, 409, "key-at-work").await;
-    drop(stalled);
-    eventually("the key is released", async || storage.count("claims") == 0).await;
-    let (first, repeated) = (upload(&b).await, upload(&a).await);
-    assert_eq!(repeated.headers()["idempotency-replayed"], "true");
-    assert_eq!(first.headers()["location"], repeated.headers()["location"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_host_expects_absent_machines_and_forgetting_reaches_every_host() {
-    let storage = Storage::new();
-    let a = storage.first_host(&[]);
-    let mut peers = a.peers(2).await;
-    let _never_started = a.enrol(&[]);
-    let is_shared = || storage.database.query("SELECT body FROM documents WHERE name = 'roster'").concat();
-    eventually("the roster is shared", async || {
-        is_shared().matches("at_ms").count() == 3 && is_shared().contains("web-02")
-    })
-    .await;
-    peers[1].kill();
-    let b = storage.another_host(&a, &[]);
-    let file = b.upload("a", b"one").await;
-    let rollout = b.wait_for_rollout(&file, |rollout| rollout.done == 1).await;
-    assert_eq!((rollout.expected, rollout.complete), (3, false));
-
-    let offline = b.wait_for_machine("web-02", MachineState::Offline).await;
-    b.request(Method::DELETE, &format!("/machines/{}", offline.id)).send().await.unwrap().error_for_status().unwrap();
-    a.wait_for_machines(|machines| machines.len() == 2).await;
-    peers[1].restart();
-    for host in [&a, &b] {
-        host.wait_for_rollout(&file, |rollout| (rollout.expected, rollout.done) == (3, 2)).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_host_learns_what_a_stopped_machine_had() {
-    let storage = Storage::new();
-    let a = storage.first_host(&[]);
-    let mut peers = a.peers(1).await;
-    let delivered = a.upload("delivered", b"one").await;
-    a.wait_for_states(&delivered, &[("web-01", RolloutState::Done)]).await;
-    peers[0].stop();
-    let missed = a.upload("missed", b"two").await;
-    let b = storage.another_host(&a, &[]);
-    for host in [&a, &b] {
-        host.wait_for_states(&delivered, &[("web-01", RolloutState::Done)]).await;
-        host.wait_for_states(&missed, &[("web-01", RolloutState::Offline)]).await;
-    }
-
-    let stopped = b.wait_for_machine("web-01", MachineState::Stopped).await;
-    b.request(Method::DELETE, &format!("/machines/{}", stopped.id)).send().await.unwrap().error_for_status().unwrap();
-    eventually("its reports are deleted", async || storage.count("documents WHERE name LIKE 'reports %'") == 0).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn history_and_promotions_work_on_shared_storage() {
-    let storage = Storage::new();
-    history_tells_who_published_what_and_how_it_went(&mut storage.first_host(&[])).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn hosts_share_the_live_versions_and_outcomes() {
-    let storage = Storage::new();
-    let [mut a, b] = storage.two_hosts(&["--keep-versions", "2"]);
-    live_versions_outlast_retention_and_restarts(&mut a, Some(&b)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn staged_rollout_survives_the_loss_of_a_host() {
-    let storage = Storage::new();
-    let [mut a, b] = storage.two_hosts(&[]);
-    other_host_finishes_the_rollout(&mut a, &b).await;
-    storage.wait_until_tidy(1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restored_database_recovers_a_newer_policy() {
-    let storage = Storage::new();
-    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
-    let restore = |host: &mut Fleet, _: &_| {
-        host.server.kill();
-        host.server.variables = copy.variables();
-        host.server.restart();
-    };
-    let back_up = |_: &_| storage.database.copy_to(&copy.database);
-    machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn restored_database_waits_for_a_machine_that_may_have_a_slot() {
-    let storage = Storage::new();
-    let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
-    let restore = |host: &mut Fleet, _: &_| {
-        host.server.kill();
-        host.server.variables = copy.variables();
-        host.server.restart();
-    };
-    let back_up = |_: &_| storage.database.copy_to(&copy.database);
-    machine_counts_as_a_holder_after_a_restore(&mut storage.first_host(&[]), back_up, restore).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn service_has_one_limit_on_shared_storage() {
-    let storage = Storage::new();
-    names_of_a_service_share_one_limit(&storage.first_host(&[])).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn fleet_configuration_works_on_shared_storage() {
-    let storage = Storage::new();
-    configuration_is_pushed_staged_and_rolled_back(&storage.first_host(&[])).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_one_host_announces_each_event() {
-    let storage = Storage::new();
-    let receiver = Receiver::start().await;
-    each_event_is_announced_once(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn outage_is_announced_once_after_every_host_has_restarted() {
-    let storage = Storage::new();
-    let receiver = Receiver::start().await;
-    outages_outlast_a_restart(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn turns_survive_the_loss_of_a_host() {
     let storage = Storage::new();
     let [mut a, b] = storage.two_hosts(&[]);
     other_host_keeps_the_turns(&mut a, &b).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn balancer_keeps_its_machines_through_the_loss_of_a_host() {
-    let storage = Storage::new();
-    let [mut a, b] = storage.two_hosts(&[]);
-    limit_holds_while_a_host_is_killed(&mut a, &b).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sets_restarts_and_drains_work_through_either_host() {
-    let storage = Storage::new();
-    let [mut a, b] = storage.two_hosts(&[]);
-    orders_outlast_their_host(&mut a, &b).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn idempotency_key_holds_across_hosts_while_in_flight_and_afterwards() {
+        let storage = Storage::new();
+        let [a, b] = storage.two_hosts(&[]);
+        let upload = async |host: &Fleet| {
+            let request = host.request(Method::POST, "/files").header("Idempotency-Key", "k");
+            request.multipart(form("a", b"one")).send().await.unwrap()
+        };
+        let stalled = begin_upload(&a, "k", 10).await;
+        eventually("the key is claimed", async || storage.count("claims") == 1).await;
+        assert_problem(upload(&b).await, 409, "key-at-work").await;
+        drop(stalled);
+        eventually("the key is released", async || storage.count("claims") == 0).await;
+        let (first, repeated) = (upload(&b).await, upload(&a).await);
+        assert_eq!(repeated.headers()["idempotency-replayed"], "true");
+        assert_eq!(first.headers()["location"], repeated.headers()["location"]);
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn last_good_version_on_shared_storage() {
-    let storage = Storage::new();
-    broken_machine_counts_until_it_is_held_or_forgotten(storage.first_host(&[])).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn new_host_expects_absent_machines_and_forgetting_reaches_every_host() {
+        let storage = Storage::new();
+        let a = storage.first_host(&[]);
+        let mut peers = a.peers(2).await;
+        let _never_started = a.enrol(&[]);
+        let is_shared = || storage.database.query("SELECT body FROM documents WHERE name = 'roster'").concat();
+        eventually("the roster is shared", async || {
+            is_shared().matches("at_ms").count() == 3 && is_shared().contains("web-02")
+        })
+        .await;
+        peers[1].kill();
+        let b = storage.another_host(&a, &[]);
+        let file = b.upload("a", b"one").await;
+        let rollout = b.wait_for_rollout(&file, |rollout| rollout.done == 1).await;
+        assert_eq!((rollout.expected, rollout.complete), (3, false));
 
-#[tokio::test(flavor = "multi_thread")]
-async fn random_schedule_of_deployments_on_shared_storage() {
-    let storage = Storage::with_short_timers();
-    random_operations_break_no_promise(storage.first_host(&[])).await;
-}
+        let offline = b.wait_for_machine("web-02", MachineState::Offline).await;
+        b.request(Method::DELETE, &format!("/machines/{}", offline.id))
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .unwrap();
+        a.wait_for_machines(|machines| machines.len() == 2).await;
+        peers[1].restart();
+        for host in [&a, &b] {
+            host.wait_for_rollout(&file, |rollout| (rollout.expected, rollout.done) == (3, 2)).await;
+        }
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn confidential_names_work_on_shared_storage() {
-    let storage = Storage::new();
-    only_readers_get_a_name_through_its_whole_life(&storage.first_host(&[])).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn new_host_learns_what_a_stopped_machine_had() {
+        let storage = Storage::new();
+        let a = storage.first_host(&[]);
+        let mut peers = a.peers(1).await;
+        let delivered = a.upload("delivered", b"one").await;
+        a.wait_for_states(&delivered, &[("web-01", RolloutState::Done)]).await;
+        peers[0].stop();
+        let missed = a.upload("missed", b"two").await;
+        let b = storage.another_host(&a, &[]);
+        for host in [&a, &b] {
+            host.wait_for_states(&delivered, &[("web-01", RolloutState::Done)]).await;
+            host.wait_for_states(&missed, &[("web-01", RolloutState::Offline)]).await;
+        }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn patches_work_on_shared_storage() {
-    let storage = Storage::new();
-    rebuild_costs_a_fraction_of_the_first_download(&storage.first_host(&[])).await;
-}
+        let stopped = b.wait_for_machine("web-01", MachineState::Stopped).await;
+        b.request(Method::DELETE, &format!("/machines/{}", stopped.id))
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .unwrap();
+        eventually("its reports are deleted", async || storage.count("documents WHERE name LIKE 'reports %'") == 0)
+            .await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn prefetching_works_on_shared_storage() {
-    let storage = Storage::new();
-    prefetched_content_goes_live_only_after_its_commit(&storage.first_host(&[])).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn history_and_promotions_work_on_shared_storage() {
+        let storage = Storage::new();
+        history_tells_who_published_what_and_how_it_went(&mut storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hosts_share_the_live_versions_and_outcomes() {
+        let storage = Storage::new();
+        let [mut a, b] = storage.two_hosts(&["--keep-versions", "2"]);
+        live_versions_outlast_retention_and_restarts(&mut a, Some(&b)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn staged_rollout_survives_the_loss_of_a_host() {
+        let storage = Storage::new();
+        let [mut a, b] = storage.two_hosts(&[]);
+        other_host_finishes_the_rollout(&mut a, &b).await;
+        storage.wait_until_tidy(1).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn restored_database_recovers_a_newer_policy() {
+        let storage = Storage::new();
+        let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
+        let restore = |host: &mut Fleet, _: &_| {
+            host.server.kill();
+            host.server.variables = copy.variables();
+            host.server.restart();
+        };
+        let back_up = |_: &_| storage.database.copy_to(&copy.database);
+        machines_return_a_newer_policy(&mut storage.first_host(&[]), back_up, restore).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn restored_database_waits_for_a_machine_that_may_have_a_slot() {
+        let storage = Storage::new();
+        let copy = Storage { bucket: storage.bucket.clone(), ..Storage::with_short_timers() };
+        let restore = |host: &mut Fleet, _: &_| {
+            host.server.kill();
+            host.server.variables = copy.variables();
+            host.server.restart();
+        };
+        let back_up = |_: &_| storage.database.copy_to(&copy.database);
+        machine_counts_as_a_holder_after_a_restore(&mut storage.first_host(&[]), back_up, restore).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn service_has_one_limit_on_shared_storage() {
+        let storage = Storage::new();
+        names_of_a_service_share_one_limit(&storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn fleet_configuration_works_on_shared_storage() {
+        let storage = Storage::new();
+        configuration_is_pushed_staged_and_rolled_back(&storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_one_host_announces_each_event() {
+        let storage = Storage::new();
+        let receiver = Receiver::start().await;
+        each_event_is_announced_once(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn outage_is_announced_once_after_every_host_has_restarted() {
+        let storage = Storage::new();
+        let receiver = Receiver::start().await;
+        outages_outlast_a_restart(&mut storage.two_hosts(&["--notify", &receiver.url]), &receiver).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn balancer_keeps_its_machines_through_the_loss_of_a_host() {
+        let storage = Storage::new();
+        let [mut a, b] = storage.two_hosts(&[]);
+        limit_holds_while_a_host_is_killed(&mut a, &b).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn sets_restarts_and_drains_work_through_either_host() {
+        let storage = Storage::new();
+        let [mut a, b] = storage.two_hosts(&[]);
+        orders_outlast_their_host(&mut a, &b).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn last_good_version_on_shared_storage() {
+        let storage = Storage::new();
+        broken_machine_counts_until_it_is_held_or_forgotten(storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn random_schedule_of_deployments_on_shared_storage() {
+        let storage = Storage::with_short_timers();
+        random_operations_break_no_promise(storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn confidential_names_work_on_shared_storage() {
+        let storage = Storage::new();
+        only_readers_get_a_name_through_its_whole_life(&storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn patches_work_on_shared_storage() {
+        let storage = Storage::new();
+        rebuild_costs_a_fraction_of_the_first_download(&storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn prefetching_works_on_shared_storage() {
+        let storage = Storage::new();
+        prefetched_content_goes_live_only_after_its_commit(&storage.first_host(&[])).await;
+    }
 }

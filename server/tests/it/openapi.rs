@@ -98,36 +98,40 @@ async fn stages_downloads_and_release_files_are_described_as_they_are() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn generated_python_client_uploads_reads_a_status_and_downloads() {
-    let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("openapi-python-client");
-    if !environment.join("installed.txt").exists() {
-        missing("openapi-python-client");
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn generated_python_client_uploads_reads_a_status_and_downloads() {
+        let environment = Path::new(env!("CARGO_TARGET_TMPDIR")).join("openapi-python-client");
+        if !environment.join("installed.txt").exists() {
+            missing("openapi-python-client");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let python = async |arguments: Vec<&str>| {
+            let mut command = Command::new(environment.join("bin/python"));
+            let output = command.current_dir(&dir).env("no_proxy", "*").args(arguments).output().await.unwrap();
+            let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(output.status.success(), "{errors}");
+            errors
+        };
+
+        let fleet = Fleet::cluster(0, &["--downloads", "."]);
+        let document = fleet.get_response("/openapi.json").await.text().await.unwrap();
+        fs::write(dir.path().join("api.json"), document).unwrap();
+        // The hooks only format the code.
+        fs::write(dir.path().join("config.yml"), "post_hooks: []").unwrap();
+        let generate = "-m openapi_python_client generate --path api.json --config config.yml --output-path generated";
+        let warnings = python(generate.split(' ').chain(["--meta", "none"]).collect()).await;
+
+        // The generator omits what it cannot handle, and succeeds. It may omit only the other media types of an upload.
+        let is_heading = |line: &&str| line.starts_with("WARNING") || line.starts_with("Unable to");
+        assert_eq!(warnings.lines().filter(is_heading).count(), 2, "{warnings}");
+        for media_type in ["*/*", "application/vnd.grapevine.delta"] {
+            assert!(warnings.contains(&format!("Unsupported content type {media_type}")), "{warnings}");
+        }
+
+        let _web = Web::start(&fleet, 1, "1s", "--soak 10m").await;
+        python(vec!["-c", include_str!("openapi/client.py"), fleet.url.as_str()]).await;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let python = async |arguments: Vec<&str>| {
-        let mut command = Command::new(environment.join("bin/python"));
-        let output = command.current_dir(&dir).env("no_proxy", "*").args(arguments).output().await.unwrap();
-        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{errors}");
-        errors
-    };
-
-    let fleet = Fleet::cluster(0, &["--downloads", "."]);
-    let document = fleet.get_response("/openapi.json").await.text().await.unwrap();
-    fs::write(dir.path().join("api.json"), document).unwrap();
-    // The hooks only format the code.
-    fs::write(dir.path().join("config.yml"), "post_hooks: []").unwrap();
-    let generate = "-m openapi_python_client generate --path api.json --config config.yml --output-path generated";
-    let warnings = python(generate.split(' ').chain(["--meta", "none"]).collect()).await;
-
-    // The generator omits what it cannot handle, and succeeds. It may omit only the other media types of an upload.
-    let is_heading = |line: &&str| line.starts_with("WARNING") || line.starts_with("Unable to");
-    assert_eq!(warnings.lines().filter(is_heading).count(), 2, "{warnings}");
-    for media_type in ["*/*", "application/vnd.grapevine.delta"] {
-        assert!(warnings.contains(&format!("Unsupported content type {media_type}")), "{warnings}");
-    }
-
-    let _web = Web::start(&fleet, 1, "1s", "--soak 10m").await;
-    python(vec!["-c", include_str!("openapi/client.py"), fleet.url.as_str()]).await;
 }

@@ -216,223 +216,6 @@ async fn new_certificate_rollback_restart_and_reboots_lose_no_request() {
     assert!(lost.is_empty() && count > 100, "of {count}: {lost:?}");
 }
 
-#[tokio::test]
-async fn set_fails_as_a_whole_and_stays_whole_without_stages() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    let old = site.pair_in(".");
-    let [_, other_key] = site.issue();
-    site.issue();
-    site.workspace.write("key", other_key);
-    site.expect(1, PUSH, "aborted");
-    assert_eq!(site.take_reloads().len(), 2, "one trial and its revert");
-    assert!(MACHINES.iter().all(|name| site.pair_in(name) == old));
-
-    site.expect(1, "status key", "aborted");
-    site.expect(0, "history key", "(with alice/cert)");
-    site.workspace.run("status --service shop --wait 1m");
-    site.expect(0, "rollback cert", "discarding the candidates of cert and alice/key");
-    site.workspace.run("status key");
-
-    let new = site.issue();
-    site.workspace.run(&format!("{PUSH} --now"));
-    site.assert_restarted_once_with(&new);
-
-    site.workspace.write("cert", format!("{}\n", new[0]));
-    site.workspace.run("push cert --wait 1m");
-    site.workspace.refuses("rollback key", "alice/cert, which has changed since");
-    site.expect(0, "rollback key --to 1", "key v3");
-}
-
-#[tokio::test]
-async fn set_brings_a_member_that_has_failed_alone_and_rolls_back_past_it() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    let old = site.pair_in(".");
-    let new = site.issue();
-    site.workspace.expect(1, "push key --now --wait 1m");
-    site.take_reloads();
-
-    site.workspace.run(PUSH);
-    site.assert_restarted_once_with(&new);
-    site.workspace.run("rollback cert --wait 1m");
-    site.assert_restarted_once_with(&old);
-}
-
-#[tokio::test]
-async fn rollback_to_a_set_that_no_machine_has_run_keeps_it_whole() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    let old = site.pair_in(".");
-    site.issue();
-    site.workspace.run(PUSH);
-    site.take_reloads();
-
-    // The drain keeps every machine from taking the first two.
-    site.workspace.run("machines drain web-3 --wait 1m");
-    site.workspace.run("rollback cert");
-    site.workspace.run("rollback cert");
-    site.expect(0, "rollback cert", "key v5: published the content that belongs with cert v3");
-
-    site.workspace.run("machines undrain web-3 --wait 1m");
-    site.workspace.run("status --service shop --wait 1m");
-    site.assert_restarted_once_with(&old);
-}
-
-#[tokio::test]
-async fn drained_machine_keeps_its_turn_while_it_and_the_server_are_down() {
-    let mut fleet = Fleet::open(0, &[]);
-    let mut site = Site::open(&fleet).await;
-    for name in ["cert", "key"] {
-        site.workspace.run(&format!("policy {name} --max-failures 1"));
-    }
-    site.workspace.run("machines drain web-1 --wait 1m");
-    site.power_off(0);
-    fleet.server.kill();
-    fleet.server.restart();
-
-    site.workspace.run("machines drain web-2");
-    site.wait_for_status("blocked by web-1 (drained)").await;
-    site.expect(3, "machines drain web-2 --wait 1s", "machines undrain web-1");
-    site.workspace.run("machines undrain web-2 --wait 1m");
-    assert!(!site.workspace.path("web-2/drained").exists());
-    site.expect(1, "status --service shop", "live on 2 of 3");
-    site.wait_for_status("drained, offline").await;
-    site.expect(3, "status cert --wait 3s", "2 of 3 machines done, 1 drained\n  web-1  drained");
-    site.workspace.run("status --service shop --min 2 --wait 1m");
-
-    // A hold frees the turn for a long repair. The machine then catches up with the whole set.
-    site.workspace.run("machines hold web-1");
-    let new = site.issue();
-    site.workspace.run(PUSH);
-    site.power_on(0).await;
-    site.workspace.run("machines unhold web-1");
-    site.workspace.run("machines drain web-2");
-    site.wait_for_status("blocked by web-1 (drained)").await;
-    site.workspace.run("machines undrain web-2 --wait 1m");
-    site.workspace.run("machines undrain web-1 --wait 1m");
-    site.workspace.run("status --service shop --wait 1m");
-    site.assert_restarted_once_with(&new);
-}
-
-#[tokio::test]
-async fn restart_begins_with_the_sick_machine_and_halts_there() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    site.workspace.write("web-3/sick", "");
-    site.wait_for_status("unhealthy on 1 of 3 machines").await;
-    for text in ["failed on web-3", "repair the service there"] {
-        site.expect(1, "restart shop --wait 1m", text);
-        assert_eq!(site.take_reloads(), ["web-3"]);
-    }
-    site.wait_for_status("a restart is waiting: blocked by a failed change on web-3").await;
-
-    site.workspace.run("machines hold web-3");
-    site.workspace.run("status --service shop --min 2 --wait 1m");
-    assert_eq!(site.take_reloads().len(), 2);
-    site.expect(1, "status shop", "unhealthy on 1 held machine");
-}
-
-#[tokio::test]
-async fn healthy_machine_is_not_drained_while_another_is_sick() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    site.workspace.write("web-3/sick", "");
-    site.wait_for_status("unhealthy on 1 of 3 machines").await;
-    site.workspace.run("machines drain web-1");
-    site.wait_for_status("unhealthy machines go first: web-3").await;
-    site.expect(3, "machines drain web-1 --wait 1s", "waiting to drain");
-
-    site.workspace.run("machines drain web-3 --wait 1m");
-    assert!(!site.workspace.path("web-1/drained").exists());
-    fs::remove_file(site.workspace.path("web-3/sick")).unwrap();
-    site.workspace.run("machines undrain web-3 --wait 1m");
-    site.workspace.run("machines drain web-1 --wait 1m");
-}
-
-#[tokio::test]
-async fn failed_repair_keeps_the_machine_out() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    site.workspace.run("machines drain web-1 --wait 1m");
-    site.workspace.write("web-1/sick", "");
-    site.expect(1, "machines undrain web-1 --wait 1m", "return to service");
-    assert!(site.workspace.path("web-1/drained").exists());
-
-    fs::remove_file(site.workspace.path("web-1/sick")).unwrap();
-    site.workspace.run("status --service shop --wait 1m");
-}
-
-#[tokio::test]
-async fn mistakes_are_refused_before_anything_changes() {
-    let fleet = Fleet::open(0, &[]);
-    // Without a check, a service has no default policy.
-    let site = Site::define(&fleet, &["reload"], "").await;
-    let workspace = &site.workspace;
-    site.issue();
-    workspace.run("push cert --wait 1m");
-    site.expect(1, "status shop", "not started on 3 of 3 machines; it lacks alice/key");
-    site.expect(1, "status", "it lacks alice/key");
-    workspace.refuses(PUSH, "key has no version");
-
-    workspace.run("push key --wait 1m");
-    site.take_reloads();
-    site.issue();
-    workspace.refuses(PUSH, "in no service with a policy");
-    workspace.refuses("push cert --with cert=key", "given twice");
-    workspace.refuses("push cert --with key", "NAME=PATH");
-    workspace.refuses("push cert --with key=missing", "missing");
-    workspace.refuses("restart shop", "no policy");
-    workspace.refuses("restart Shop", "did you mean shop?");
-    workspace.refuses("status --service shpo", "did you mean shop?");
-    workspace.refuses("status shpo", "did you mean the service shop?");
-    workspace.refuses("machines drain web", "did you mean web-1");
-
-    let service: ServiceStatus = workspace.json("status --service shop");
-    assert!(service.names.iter().all(|it| it.version == Some(1)) && site.take_reloads().is_empty());
-}
-
-#[tokio::test]
-async fn orders_need_their_rights_and_are_audited() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::open(&fleet).await;
-    let manage = |args: &str| site.workspace.run(&format!("{args} --data-dir {}", fleet.server.dir().display()));
-    for user in ["root --role admin", "alice --role user", "bob --role user", "eve --role viewer"] {
-        manage(&format!("user add {user}"));
-    }
-    let run = |user: &str, args: &str| {
-        let token = manage(&format!("token create {user}"));
-        let output =
-            site.workspace.command(args).env_remove("GRAPEVINE_USER").env("GRAPEVINE_TOKEN", token.trim()).output();
-        let output = output.unwrap();
-        (output.status.success(), Outcome::from(output).stdout)
-    };
-    eventually("the server has read the accounts", async || {
-        run("eve", "status shop").0 && !run("bob", "status shop").0
-    })
-    .await;
-
-    site.issue();
-    let limited = "alice --name cert";
-    for (user, args) in
-        [("bob", "restart shop"), ("eve", "restart shop"), ("alice", "machines drain web-1"), (limited, PUSH)]
-    {
-        assert!(!run(user, args).0, "{user} may run {args}");
-    }
-
-    assert!(run("alice", PUSH).0);
-    for args in ["status --service shop --json", "history cert --json"] {
-        let (_, seen) = run(limited, args);
-        assert!(seen.contains("cert") && !seen.contains("alice/key"), "{seen}");
-    }
-    assert!(!run(limited, "rollback cert").0);
-    assert!(run(limited, "restart shop").0 && run("root", "machines drain web-1").0);
-    let audit = fs::read_to_string(fleet.server.dir().join("audit.log")).unwrap();
-    for parts in [["/sets", "alice/key"], ["/services/shop/restart", ":202"], ["/drain", "root"]] {
-        assert!(audit.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{parts:?}: {audit}");
-    }
-}
-
 /// The hosts share a database. The one that took the set and the drain dies.
 pub(crate) async fn orders_outlast_their_host(first: &mut Fleet, second: &Fleet) {
     let site = Site::open(first).await;
@@ -450,5 +233,226 @@ pub(crate) async fn orders_outlast_their_host(first: &mut Fleet, second: &Fleet)
     for command in ["rollback cert --wait 1m", "restart shop --wait 1m"] {
         survivor.run(command);
         site.assert_restarted_once_with(&old);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn set_fails_as_a_whole_and_stays_whole_without_stages() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        let old = site.pair_in(".");
+        let [_, other_key] = site.issue();
+        site.issue();
+        site.workspace.write("key", other_key);
+        site.expect(1, PUSH, "aborted");
+        assert_eq!(site.take_reloads().len(), 2, "one trial and its revert");
+        assert!(MACHINES.iter().all(|name| site.pair_in(name) == old));
+
+        site.expect(1, "status key", "aborted");
+        site.expect(0, "history key", "(with alice/cert)");
+        site.workspace.run("status --service shop --wait 1m");
+        site.expect(0, "rollback cert", "discarding the candidates of cert and alice/key");
+        site.workspace.run("status key");
+
+        let new = site.issue();
+        site.workspace.run(&format!("{PUSH} --now"));
+        site.assert_restarted_once_with(&new);
+
+        site.workspace.write("cert", format!("{}\n", new[0]));
+        site.workspace.run("push cert --wait 1m");
+        site.workspace.refuses("rollback key", "alice/cert, which has changed since");
+        site.expect(0, "rollback key --to 1", "key v3");
+    }
+
+    #[tokio::test]
+    async fn set_brings_a_member_that_has_failed_alone_and_rolls_back_past_it() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        let old = site.pair_in(".");
+        let new = site.issue();
+        site.workspace.expect(1, "push key --now --wait 1m");
+        site.take_reloads();
+
+        site.workspace.run(PUSH);
+        site.assert_restarted_once_with(&new);
+        site.workspace.run("rollback cert --wait 1m");
+        site.assert_restarted_once_with(&old);
+    }
+
+    #[tokio::test]
+    async fn rollback_to_a_set_that_no_machine_has_run_keeps_it_whole() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        let old = site.pair_in(".");
+        site.issue();
+        site.workspace.run(PUSH);
+        site.take_reloads();
+
+        // The drain keeps every machine from taking the first two.
+        site.workspace.run("machines drain web-3 --wait 1m");
+        site.workspace.run("rollback cert");
+        site.workspace.run("rollback cert");
+        site.expect(0, "rollback cert", "key v5: published the content that belongs with cert v3");
+
+        site.workspace.run("machines undrain web-3 --wait 1m");
+        site.workspace.run("status --service shop --wait 1m");
+        site.assert_restarted_once_with(&old);
+    }
+
+    #[tokio::test]
+    async fn drained_machine_keeps_its_turn_while_it_and_the_server_are_down() {
+        let mut fleet = Fleet::open(0, &[]);
+        let mut site = Site::open(&fleet).await;
+        for name in ["cert", "key"] {
+            site.workspace.run(&format!("policy {name} --max-failures 1"));
+        }
+        site.workspace.run("machines drain web-1 --wait 1m");
+        site.power_off(0);
+        fleet.server.kill();
+        fleet.server.restart();
+
+        site.workspace.run("machines drain web-2");
+        site.wait_for_status("blocked by web-1 (drained)").await;
+        site.expect(3, "machines drain web-2 --wait 1s", "machines undrain web-1");
+        site.workspace.run("machines undrain web-2 --wait 1m");
+        assert!(!site.workspace.path("web-2/drained").exists());
+        site.expect(1, "status --service shop", "live on 2 of 3");
+        site.wait_for_status("drained, offline").await;
+        site.expect(3, "status cert --wait 3s", "2 of 3 machines done, 1 drained\n  web-1  drained");
+        site.workspace.run("status --service shop --min 2 --wait 1m");
+
+        // A hold frees the turn for a long repair. The machine then catches up with the whole set.
+        site.workspace.run("machines hold web-1");
+        let new = site.issue();
+        site.workspace.run(PUSH);
+        site.power_on(0).await;
+        site.workspace.run("machines unhold web-1");
+        site.workspace.run("machines drain web-2");
+        site.wait_for_status("blocked by web-1 (drained)").await;
+        site.workspace.run("machines undrain web-2 --wait 1m");
+        site.workspace.run("machines undrain web-1 --wait 1m");
+        site.workspace.run("status --service shop --wait 1m");
+        site.assert_restarted_once_with(&new);
+    }
+
+    #[tokio::test]
+    async fn restart_begins_with_the_sick_machine_and_halts_there() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        site.workspace.write("web-3/sick", "");
+        site.wait_for_status("unhealthy on 1 of 3 machines").await;
+        for text in ["failed on web-3", "repair the service there"] {
+            site.expect(1, "restart shop --wait 1m", text);
+            assert_eq!(site.take_reloads(), ["web-3"]);
+        }
+        site.wait_for_status("a restart is waiting: blocked by a failed change on web-3").await;
+
+        site.workspace.run("machines hold web-3");
+        site.workspace.run("status --service shop --min 2 --wait 1m");
+        assert_eq!(site.take_reloads().len(), 2);
+        site.expect(1, "status shop", "unhealthy on 1 held machine");
+    }
+
+    #[tokio::test]
+    async fn healthy_machine_is_not_drained_while_another_is_sick() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        site.workspace.write("web-3/sick", "");
+        site.wait_for_status("unhealthy on 1 of 3 machines").await;
+        site.workspace.run("machines drain web-1");
+        site.wait_for_status("unhealthy machines go first: web-3").await;
+        site.expect(3, "machines drain web-1 --wait 1s", "waiting to drain");
+
+        site.workspace.run("machines drain web-3 --wait 1m");
+        assert!(!site.workspace.path("web-1/drained").exists());
+        fs::remove_file(site.workspace.path("web-3/sick")).unwrap();
+        site.workspace.run("machines undrain web-3 --wait 1m");
+        site.workspace.run("machines drain web-1 --wait 1m");
+    }
+
+    #[tokio::test]
+    async fn failed_repair_keeps_the_machine_out() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        site.workspace.run("machines drain web-1 --wait 1m");
+        site.workspace.write("web-1/sick", "");
+        site.expect(1, "machines undrain web-1 --wait 1m", "return to service");
+        assert!(site.workspace.path("web-1/drained").exists());
+
+        fs::remove_file(site.workspace.path("web-1/sick")).unwrap();
+        site.workspace.run("status --service shop --wait 1m");
+    }
+
+    #[tokio::test]
+    async fn mistakes_are_refused_before_anything_changes() {
+        let fleet = Fleet::open(0, &[]);
+        // Without a check, a service has no default policy.
+        let site = Site::define(&fleet, &["reload"], "").await;
+        let workspace = &site.workspace;
+        site.issue();
+        workspace.run("push cert --wait 1m");
+        site.expect(1, "status shop", "not started on 3 of 3 machines; it lacks alice/key");
+        site.expect(1, "status", "it lacks alice/key");
+        workspace.refuses(PUSH, "key has no version");
+
+        workspace.run("push key --wait 1m");
+        site.take_reloads();
+        site.issue();
+        workspace.refuses(PUSH, "in no service with a policy");
+        workspace.refuses("push cert --with cert=key", "given twice");
+        workspace.refuses("push cert --with key", "NAME=PATH");
+        workspace.refuses("push cert --with key=missing", "missing");
+        workspace.refuses("restart shop", "no policy");
+        workspace.refuses("restart Shop", "did you mean shop?");
+        workspace.refuses("status --service shpo", "did you mean shop?");
+        workspace.refuses("status shpo", "did you mean the service shop?");
+        workspace.refuses("machines drain web", "did you mean web-1");
+
+        let service: ServiceStatus = workspace.json("status --service shop");
+        assert!(service.names.iter().all(|it| it.version == Some(1)) && site.take_reloads().is_empty());
+    }
+
+    #[tokio::test]
+    async fn orders_need_their_rights_and_are_audited() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        let manage = |args: &str| site.workspace.run(&format!("{args} --data-dir {}", fleet.server.dir().display()));
+        for user in ["root --role admin", "alice --role user", "bob --role user", "eve --role viewer"] {
+            manage(&format!("user add {user}"));
+        }
+        let run = |user: &str, args: &str| {
+            let token = manage(&format!("token create {user}"));
+            let output =
+                site.workspace.command(args).env_remove("GRAPEVINE_USER").env("GRAPEVINE_TOKEN", token.trim()).output();
+            let output = output.unwrap();
+            (output.status.success(), Outcome::from(output).stdout)
+        };
+        eventually("the server has read the accounts", async || {
+            run("eve", "status shop").0 && !run("bob", "status shop").0
+        })
+        .await;
+
+        site.issue();
+        let limited = "alice --name cert";
+        for (user, args) in
+            [("bob", "restart shop"), ("eve", "restart shop"), ("alice", "machines drain web-1"), (limited, PUSH)]
+        {
+            assert!(!run(user, args).0, "{user} may run {args}");
+        }
+
+        assert!(run("alice", PUSH).0);
+        for args in ["status --service shop --json", "history cert --json"] {
+            let (_, seen) = run(limited, args);
+            assert!(seen.contains("cert") && !seen.contains("alice/key"), "{seen}");
+        }
+        assert!(!run(limited, "rollback cert").0);
+        assert!(run(limited, "restart shop").0 && run("root", "machines drain web-1").0);
+        let audit = fs::read_to_string(fleet.server.dir().join("audit.log")).unwrap();
+        for parts in [["/sets", "alice/key"], ["/services/shop/restart", ":202"], ["/drain", "root"]] {
+            assert!(audit.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{parts:?}: {audit}");
+        }
     }
 }

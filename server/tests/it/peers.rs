@@ -46,33 +46,6 @@ async fn start_peer(app: &App) -> PeerOut {
     started.json().await.unwrap()
 }
 
-#[tokio::test]
-async fn peer_details_are_available_only_while_running() {
-    let app = App::start().await;
-    let [one, other] = [start_peer(&app).await, start_peer(&app).await];
-    let detail_of = async |peer: &PeerOut| -> PeerDetailOut {
-        app.request(Method::GET, &format!("/peers/{}", peer.id)).send().await.unwrap().json().await.unwrap()
-    };
-    let detail = async || detail_of(&one).await;
-    // Only one end of a link sends pings and measures the round-trip time.
-    let is_measured = async |peer: &PeerOut| {
-        let links = detail_of(peer).await.says.unwrap().links;
-        links.first().is_some_and(|link| link.round_trip_us.is_some())
-    };
-    eventually("the round-trip time is measured", async || is_measured(&one).await || is_measured(&other).await).await;
-    eventually("the first peer reports the link", async || detail().await.says.unwrap().links.len() == 1).await;
-    let report = detail().await.says.unwrap();
-    assert!(report.known_addresses > 0 && report.links.len() == 1, "{report:?}");
-    let fault: Value =
-        post(&app, "/faults", &json!({ "kind": "freeze", "peers": [one.id] })).await.json().await.unwrap();
-    assert_eq!((detail().await.says, detail().await.peer.state), (None, PeerState::Frozen));
-    app.request(Method::DELETE, &format!("/faults/{}", fault["number"])).send().await.unwrap();
-    assert_eq!(stop_peer(&app, &one).await, 204);
-    assert_eq!((detail().await.says, detail().await.peer.state), (None, PeerState::Left));
-    let nobody = app.request(Method::GET, &format!("/peers/{}", "0".repeat(64))).send().await.unwrap();
-    assert_problem(nobody, 404, "not-found").await;
-}
-
 async fn stop_peer(app: &App, peer: &PeerOut) -> u16 {
     app.request(Method::DELETE, &format!("/peers/{}", peer.id)).send().await.unwrap().status().as_u16()
 }
@@ -227,4 +200,36 @@ async fn lab_allows_one_run_at_a_time() {
     assert_problem(post(&app, "/lab/runs", &json!({ "producers": 99 })).await, 422, "invalid").await;
     assert_problem(post(&app, "/lab/runs", &json!({ "producer": 1 })).await, 422, "invalid").await;
     assert_problem(app.request(Method::GET, "/lab/runs/nonsense").send().await.unwrap(), 404, "not-found").await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn peer_details_are_available_only_while_running() {
+        let app = App::start().await;
+        let [one, other] = [start_peer(&app).await, start_peer(&app).await];
+        let detail_of = async |peer: &PeerOut| -> PeerDetailOut {
+            app.request(Method::GET, &format!("/peers/{}", peer.id)).send().await.unwrap().json().await.unwrap()
+        };
+        let detail = async || detail_of(&one).await;
+        // Only one end of a link sends pings and measures the round-trip time.
+        let is_measured = async |peer: &PeerOut| {
+            let links = detail_of(peer).await.says.unwrap().links;
+            links.first().is_some_and(|link| link.round_trip_us.is_some())
+        };
+        eventually("the round-trip time is measured", async || is_measured(&one).await || is_measured(&other).await)
+            .await;
+        eventually("the first peer reports the link", async || detail().await.says.unwrap().links.len() == 1).await;
+        let report = detail().await.says.unwrap();
+        assert!(report.known_addresses > 0 && report.links.len() == 1, "{report:?}");
+        let fault: Value =
+            post(&app, "/faults", &json!({ "kind": "freeze", "peers": [one.id] })).await.json().await.unwrap();
+        assert_eq!((detail().await.says, detail().await.peer.state), (None, PeerState::Frozen));
+        app.request(Method::DELETE, &format!("/faults/{}", fault["number"])).send().await.unwrap();
+        assert_eq!(stop_peer(&app, &one).await, 204);
+        assert_eq!((detail().await.says, detail().await.peer.state), (None, PeerState::Left));
+        let nobody = app.request(Method::GET, &format!("/peers/{}", "0".repeat(64))).send().await.unwrap();
+        assert_problem(nobody, 404, "not-found").await;
+    }
 }

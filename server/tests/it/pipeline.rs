@@ -106,30 +106,6 @@ async fn nothing_acknowledged_is_lost_in_a_server_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_in_a_rabbitmq_crash() {
-    let mut rabbit = Rabbit::prepare().await;
-    // Uploads are accepted while the broker is unavailable.
-    let mut fleet = Fleet::open(5, &["--amqp-url", &rabbit.url()]);
-    let early = fleet.upload("early", b"before the broker").await;
-    let ready: ReadyOut = fleet.get("/ready").await;
-    assert!(ready.ready && ready.outbox >= Some(1), "{ready:?}");
-    rabbit.restart().await;
-    wait_for_propagation(&fleet, 5, &[(early.id.clone(), Vec::new())].into()).await;
-
-    let acknowledged = upload_many(&mut fleet, async |_: &mut Fleet| {
-        rabbit.kill().await;
-        rabbit.restart().await;
-    })
-    .await;
-    assert_eq!(acknowledged.len(), UPLOADS, "uploads must succeed during the broker outage");
-    wait_for_propagation(&fleet, 5, &acknowledged).await;
-    for id in acknowledged.keys() {
-        let times = fleet.server.process().count(applied(id));
-        assert_eq!(times, 5 + ORIGIN_PEERS, "each peer must apply {id} exactly once");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn separate_bridge_and_peer_processes_survive_crashes() {
     let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
     let url = rabbit.url();
@@ -174,57 +150,6 @@ async fn separate_bridge_and_peer_processes_survive_crashes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
-    let mut fleet = Fleet::open(2, &[]);
-    let file = fleet.upload("README.md", b"one").await;
-    wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
-    let catalogue = fleet.server.dir().join("grapevine.db");
-    let copy = fleet.server.dir().join("copy");
-    fleet.server.stop();
-    std::fs::copy(&catalogue, &copy).unwrap();
-    fleet.server.restart();
-    assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 2);
-    wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
-    fleet.server.stop();
-    std::fs::rename(&copy, &catalogue).unwrap();
-    fleet.server.restart();
-
-    let behind = format!("{} (catalogue: v1, peers: v2)", file.id);
-    wait_until_behind(&fleet, &behind).await;
-    let meta = async || fleet.get::<FileOut>(&format!("/files/{}/meta", file.id)).await;
-    assert_eq!((meta().await.version, meta().await.peers_reached), (1, Some(0)), "no peer is at this version");
-    assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 3);
-    wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
-    eventually("CatalogueBehind clears", async || catalogue_behind(&fleet).await.is_none()).await;
-
-    // Another peer publishes a newer version of the same file.
-    let peers: Vec<PeerOut> = fleet.get("/peers").await;
-    let (entry, injected) = (peers[0].addr.to_string(), format!("{}:9", file.id));
-    let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &injected]);
-    let behind = format!("{} (catalogue: v3, peers: v9)", file.id);
-    wait_until_behind(&fleet, &behind).await;
-    // The origin peer raises the condition, possibly before the other peers have the version.
-    eventually("no peer is at version 3", async || meta().await.peers_reached == Some(0)).await;
-    let delete = fleet.request(Method::DELETE, &format!("/files/{}", file.id));
-    assert_eq!(delete.header("if-match", "\"3\"").send().await.unwrap().status(), StatusCode::NO_CONTENT);
-    eventually("CatalogueBehind clears", async || catalogue_behind(&fleet).await.is_none()).await;
-    fleet.server.process().wait_for_log(Line::Forwarded(&file.id.parse().unwrap(), Version(10)));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn next_version_does_not_skip_beyond_the_version_step() {
-    let fleet = Fleet::open(1, &[]);
-    let file = fleet.upload("README.md", b"one").await;
-    wait_for_propagation(&fleet, 1, &[(file.id.clone(), Vec::new())].into()).await;
-    let peers: Vec<PeerOut> = fleet.get("/peers").await;
-    let (entry, last) = (peers[0].addr.to_string(), VERSION_STEP);
-    let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &format!("{}:{last}", file.id)]);
-    let behind = format!("{} (catalogue: v1, peers: v{last})", file.id);
-    wait_until_behind(&fleet, &behind).await;
-    assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn killed_local_peer_rejoins_and_catches_up() {
     let fleet = Fleet::open(3, &[]);
     let peers: Vec<PeerOut> = fleet.get("/peers").await;
@@ -246,4 +171,84 @@ async fn startup_log_is_short_and_shutdown_has_no_warnings() {
     // Allows two lines per peer, plus the disk, bridge and broker.
     assert!(ready <= 15, "{output}");
     assert!(!lines.iter().any(|line| line.contains("WARN") || line.contains("ERROR")), "{output}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nothing_acknowledged_is_lost_in_a_rabbitmq_crash() {
+        let mut rabbit = Rabbit::prepare().await;
+        // Uploads are accepted while the broker is unavailable.
+        let mut fleet = Fleet::open(5, &["--amqp-url", &rabbit.url()]);
+        let early = fleet.upload("early", b"before the broker").await;
+        let ready: ReadyOut = fleet.get("/ready").await;
+        assert!(ready.ready && ready.outbox >= Some(1), "{ready:?}");
+        rabbit.restart().await;
+        wait_for_propagation(&fleet, 5, &[(early.id.clone(), Vec::new())].into()).await;
+
+        let acknowledged = upload_many(&mut fleet, async |_: &mut Fleet| {
+            rabbit.kill().await;
+            rabbit.restart().await;
+        })
+        .await;
+        assert_eq!(acknowledged.len(), UPLOADS, "uploads must succeed during the broker outage");
+        wait_for_propagation(&fleet, 5, &acknowledged).await;
+        for id in acknowledged.keys() {
+            let times = fleet.server.process().count(applied(id));
+            assert_eq!(times, 5 + ORIGIN_PEERS, "each peer must apply {id} exactly once");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn stale_catalogue_is_reported_and_next_version_skips_ahead() {
+        let mut fleet = Fleet::open(2, &[]);
+        let file = fleet.upload("README.md", b"one").await;
+        wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
+        let catalogue = fleet.server.dir().join("grapevine.db");
+        let copy = fleet.server.dir().join("copy");
+        fleet.server.stop();
+        std::fs::copy(&catalogue, &copy).unwrap();
+        fleet.server.restart();
+        assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 2);
+        wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
+        fleet.server.stop();
+        std::fs::rename(&copy, &catalogue).unwrap();
+        fleet.server.restart();
+
+        let behind = format!("{} (catalogue: v1, peers: v2)", file.id);
+        wait_until_behind(&fleet, &behind).await;
+        let meta = async || fleet.get::<FileOut>(&format!("/files/{}/meta", file.id)).await;
+        assert_eq!((meta().await.version, meta().await.peers_reached), (1, Some(0)), "no peer is at this version");
+        assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 3);
+        wait_for_propagation(&fleet, 2, &[(file.id.clone(), Vec::new())].into()).await;
+        eventually("CatalogueBehind clears", async || catalogue_behind(&fleet).await.is_none()).await;
+
+        // Another peer publishes a newer version of the same file.
+        let peers: Vec<PeerOut> = fleet.get("/peers").await;
+        let (entry, injected) = (peers[0].addr.to_string(), format!("{}:9", file.id));
+        let _other = Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &injected]);
+        let behind = format!("{} (catalogue: v3, peers: v9)", file.id);
+        wait_until_behind(&fleet, &behind).await;
+        // The origin peer raises the condition, possibly before the other peers have the version.
+        eventually("no peer is at version 3", async || meta().await.peers_reached == Some(0)).await;
+        let delete = fleet.request(Method::DELETE, &format!("/files/{}", file.id));
+        assert_eq!(delete.header("if-match", "\"3\"").send().await.unwrap().status(), StatusCode::NO_CONTENT);
+        eventually("CatalogueBehind clears", async || catalogue_behind(&fleet).await.is_none()).await;
+        fleet.server.process().wait_for_log(Line::Forwarded(&file.id.parse().unwrap(), Version(10)));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn next_version_does_not_skip_beyond_the_version_step() {
+        let fleet = Fleet::open(1, &[]);
+        let file = fleet.upload("README.md", b"one").await;
+        wait_for_propagation(&fleet, 1, &[(file.id.clone(), Vec::new())].into()).await;
+        let peers: Vec<PeerOut> = fleet.get("/peers").await;
+        let (entry, last) = (peers[0].addr.to_string(), VERSION_STEP);
+        let _other =
+            Process::start(&["peer", "--port", "0", "--peer", &entry, "--inject", &format!("{}:{last}", file.id)]);
+        let behind = format!("{} (catalogue: v1, peers: v{last})", file.id);
+        wait_until_behind(&fleet, &behind).await;
+        assert_eq!(fleet.put(&file.id, 1, "README.md", b"more").await.version, 2);
+    }
 }

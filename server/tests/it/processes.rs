@@ -121,36 +121,6 @@ async fn killed_peers_do_not_block_others_and_catch_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn frozen_peer_does_not_block_others_and_catches_up() {
-    let peers = overlay();
-    let (frozen, others) = peers.split_last().unwrap();
-    let (before, meanwhile) = (files("before"), files("meanwhile"));
-    submit(&others[0], &before).await;
-    wait_for_updates(frozen, &before);
-    let name = logged_id(frozen);
-
-    frozen.process().freeze();
-    let stopped = Instant::now();
-    submit(&others[0], &meanwhile).await;
-    for peer in others {
-        wait_for_updates(peer, &meanwhile);
-    }
-    let mut lost = 0;
-    for peer in others {
-        let links = peer.process().count(Line::Connected(frozen.socket_addr()));
-        let left = LOST_WITHIN.saturating_sub(stopped.elapsed());
-        peer.process().wait_for_log_count(Line::Lost(&name, frozen.socket_addr(), ""), links, left);
-        lost += links;
-    }
-    assert!(lost > 0, "the frozen peer had no neighbours");
-    assert!(!has_applied(frozen, &meanwhile[0]));
-
-    frozen.process().thaw();
-    wait_for_updates(frozen, &meanwhile);
-    wait_for_convergence(&peers).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn new_peer_joins_after_the_first_peer_is_gone() {
     let mut peers = overlay();
     let (before, after) = (files("before"), files("after"));
@@ -201,23 +171,6 @@ async fn send_legacy_event(to: SocketAddr, file: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bursts_of_single_event_connections_lose_nothing() {
-    let peer = Node::join(&[], &[]);
-    for number in 0..500 {
-        send_legacy_event(peer.socket_addr(), &format!("quick-{number}")).await;
-    }
-    peer.process().wait_for_log_count("[P2P] event applied quick-", 500, TIMEOUT);
-    peer.process().freeze();
-    for number in 0..300 {
-        send_legacy_event(peer.socket_addr(), &format!("waiting-{number}")).await;
-    }
-    tokio::time::sleep(FREEZE_TIME).await;
-    peer.process().thaw();
-    peer.process().wait_for_log_count("[P2P] event applied waiting-", 300, TIMEOUT);
-    assert_eq!(peer.process().count("refused"), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn legacy_lines_are_parsed_leniently_and_errors_are_logged() {
     let peer = Node::join(&[], &[]);
     let mut stream = TcpStream::connect(peer.socket_addr()).await.unwrap();
@@ -252,28 +205,6 @@ async fn mixing_up_http_and_peer_ports_is_diagnosed() {
     let text = "[P2P] failed to join through 127.0.0.1:";
     let line = lost.process().wait_for_log(text);
     assert!(line.contains("received HTTP on a peer connection; check that the API"), "{line}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_join_failure_is_logged_once_on_both_sides() {
-    let strict = Node::join(&[], &[]);
-    let [unused] = free_ports();
-    let nowhere = format!("127.0.0.1:{unused}");
-    let lost = Node::join(&[strict.port], &["--cluster", "another", "--peer", &nowhere, "--peer", "no.such.invalid:1"]);
-    let here = strict.socket_addr();
-    let reasons = [
-        format!("[P2P] failed to join through {here}: cluster \"grapevine\"; this peer is in \"another\""),
-        format!("[P2P] failed to join through {nowhere}: Connection refused"),
-        "[P2P] failed to join through no.such.invalid:1: failed to resolve no.such.invalid".to_owned(),
-    ];
-    lost.process().wait_for_logs(&reasons);
-    strict.process().wait_for_log("cluster \"another\"; this peer is in \"grapevine\"");
-    // The condition is raised after ten seconds of failed attempts.
-    lost.process().wait_for_log("isolated peer: peer ");
-    for reason in &reasons {
-        assert_eq!(lost.process().count(reason), 1, "{reason}");
-    }
-    assert_eq!(strict.process().count("[P2P] refused 127.0.0.1"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -353,5 +284,79 @@ fn json_log_and_filter_keep_released_targets() {
     for line in peer.stop().1 {
         let record: serde_json::Value = serde_json::from_str(&line).expect(&line);
         assert_eq!(record["target"], "server::peer::log", "{line}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn frozen_peer_does_not_block_others_and_catches_up() {
+        let peers = overlay();
+        let (frozen, others) = peers.split_last().unwrap();
+        let (before, meanwhile) = (files("before"), files("meanwhile"));
+        submit(&others[0], &before).await;
+        wait_for_updates(frozen, &before);
+        let name = logged_id(frozen);
+
+        frozen.process().freeze();
+        let stopped = Instant::now();
+        submit(&others[0], &meanwhile).await;
+        for peer in others {
+            wait_for_updates(peer, &meanwhile);
+        }
+        let mut lost = 0;
+        for peer in others {
+            let links = peer.process().count(Line::Connected(frozen.socket_addr()));
+            let left = LOST_WITHIN.saturating_sub(stopped.elapsed());
+            peer.process().wait_for_log_count(Line::Lost(&name, frozen.socket_addr(), ""), links, left);
+            lost += links;
+        }
+        assert!(lost > 0, "the frozen peer had no neighbours");
+        assert!(!has_applied(frozen, &meanwhile[0]));
+
+        frozen.process().thaw();
+        wait_for_updates(frozen, &meanwhile);
+        wait_for_convergence(&peers).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn bursts_of_single_event_connections_lose_nothing() {
+        let peer = Node::join(&[], &[]);
+        for number in 0..500 {
+            send_legacy_event(peer.socket_addr(), &format!("quick-{number}")).await;
+        }
+        peer.process().wait_for_log_count("[P2P] event applied quick-", 500, TIMEOUT);
+        peer.process().freeze();
+        for number in 0..300 {
+            send_legacy_event(peer.socket_addr(), &format!("waiting-{number}")).await;
+        }
+        tokio::time::sleep(FREEZE_TIME).await;
+        peer.process().thaw();
+        peer.process().wait_for_log_count("[P2P] event applied waiting-", 300, TIMEOUT);
+        assert_eq!(peer.process().count("refused"), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_join_failure_is_logged_once_on_both_sides() {
+        let strict = Node::join(&[], &[]);
+        let [unused] = free_ports();
+        let nowhere = format!("127.0.0.1:{unused}");
+        let lost =
+            Node::join(&[strict.port], &["--cluster", "another", "--peer", &nowhere, "--peer", "no.such.invalid:1"]);
+        let here = strict.socket_addr();
+        let reasons = [
+            format!("[P2P] failed to join through {here}: cluster \"grapevine\"; this peer is in \"another\""),
+            format!("[P2P] failed to join through {nowhere}: Connection refused"),
+            "[P2P] failed to join through no.such.invalid:1: failed to resolve no.such.invalid".to_owned(),
+        ];
+        lost.process().wait_for_logs(&reasons);
+        strict.process().wait_for_log("cluster \"another\"; this peer is in \"grapevine\"");
+        // The condition is raised after ten seconds of failed attempts.
+        lost.process().wait_for_log("isolated peer: peer ");
+        for reason in &reasons {
+            assert_eq!(lost.process().count(reason), 1, "{reason}");
+        }
+        assert_eq!(strict.process().count("[P2P] refused 127.0.0.1"), 1);
     }
 }

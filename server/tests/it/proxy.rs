@@ -146,45 +146,6 @@ async fn large_upload_is_streamed_through_the_proxy() {
     assert_eq!(response.json::<Value>().await.unwrap()["size_bytes"], 4 * PIECE);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn idle_websocket_outlives_the_proxy_timeout() {
-    let front = ProxiedServer::start().await;
-    let address = front.forwarding_site.replace(NAME, "127.0.0.1");
-    let (mut stream, _) = connect_async(format!("ws://{address}/grapevine/ws")).await.unwrap();
-    let begun = Instant::now();
-    while begun.elapsed() < READ_TIMEOUT * 2 {
-        let message = timeout(TIMEOUT, stream.next()).await.unwrap();
-        assert!(matches!(message, Some(Ok(ref message)) if !message.is_close()), "the stream closed: {message:?}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn dashboard_and_api_docs_work_under_a_base_path() {
-    let front = ProxiedServer::start().await;
-    let site = front.stripping_site.replace(NAME, "127.0.0.1");
-    let browser = Browser::open(&format!("http://{site}/grapevine/")).await;
-    browser.wait_for_text("connection", "Connected").await;
-    browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 1).await;
-
-    let (sent, saved) = (front.dir.path().join("song.txt"), front.dir.path().join("saved"));
-    std::fs::write(&sent, "heard it through the grapevine").unwrap();
-    browser.select_file("[data-testid='upload-input']", &sent).await;
-    browser.open_view("files").await;
-    browser.wait_for_text("file-row", "song.txt").await;
-    browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved})).await;
-    browser.click("[data-testid='file-row'] [popovertarget]").await;
-    browser.click("[data-testid='file-row'] button[aria-label^='Download']").await;
-    eventually("the file is downloaded", async || {
-        std::fs::read_to_string(saved.join("song.txt")).is_ok_and(|text| text == "heard it through the grapevine")
-    })
-    .await;
-
-    browser.eval("setTimeout(() => location.assign('../docs/')); return true").await.unwrap();
-    browser.find("#operations-files-files_upload").await;
-    browser.wait_until(&format!("return document.querySelector('.servers select').value === '{PATH}'")).await;
-    assert_eq!(browser.console_errors().await, Vec::<String>::new());
-}
-
 #[tokio::test]
 async fn generated_urls_include_the_base_path() {
     let app = App::start_under(PATH).await;
@@ -234,4 +195,47 @@ fn base_path_that_shadows_a_route_is_rejected() {
     let (status, _, output) = grapevine(&["serve", "--base-path", "/files"]);
     assert_eq!(status, 2);
     assert!(output.lines().count() == 1 && output.contains("conflicts with the server route /files"), "{output}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn idle_websocket_outlives_the_proxy_timeout() {
+        let front = ProxiedServer::start().await;
+        let address = front.forwarding_site.replace(NAME, "127.0.0.1");
+        let (mut stream, _) = connect_async(format!("ws://{address}/grapevine/ws")).await.unwrap();
+        let begun = Instant::now();
+        while begun.elapsed() < READ_TIMEOUT * 2 {
+            let message = timeout(TIMEOUT, stream.next()).await.unwrap();
+            assert!(matches!(message, Some(Ok(ref message)) if !message.is_close()), "the stream closed: {message:?}");
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dashboard_and_api_docs_work_under_a_base_path() {
+        let front = ProxiedServer::start().await;
+        let site = front.stripping_site.replace(NAME, "127.0.0.1");
+        let browser = Browser::open(&format!("http://{site}/grapevine/")).await;
+        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 1).await;
+
+        let (sent, saved) = (front.dir.path().join("song.txt"), front.dir.path().join("saved"));
+        std::fs::write(&sent, "heard it through the grapevine").unwrap();
+        browser.select_file("[data-testid='upload-input']", &sent).await;
+        browser.open_view("files").await;
+        browser.wait_for_text("file-row", "song.txt").await;
+        browser.devtools("Browser.setDownloadBehavior", json!({"behavior": "allow", "downloadPath": saved})).await;
+        browser.click("[data-testid='file-row'] [popovertarget]").await;
+        browser.click("[data-testid='file-row'] button[aria-label^='Download']").await;
+        eventually("the file is downloaded", async || {
+            std::fs::read_to_string(saved.join("song.txt")).is_ok_and(|text| text == "heard it through the grapevine")
+        })
+        .await;
+
+        browser.eval("setTimeout(() => location.assign('../docs/')); return true").await.unwrap();
+        browser.find("#operations-files-files_upload").await;
+        browser.wait_until(&format!("return document.querySelector('.servers select').value === '{PATH}'")).await;
+        assert_eq!(browser.console_errors().await, Vec::<String>::new());
+    }
 }

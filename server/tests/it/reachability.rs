@@ -47,23 +47,6 @@ fn put_behind_nat(fleet: &Fleet, remote: &Machine, count: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn delivery_resumes_after_either_end_changes_its_address() {
-    let Some(remote) = private_network() else { return };
-    let fleet = Fleet::cluster(0, &["--peer-host", "0.0.0.0"]);
-    let _peer = start_member(&remote, &fleet, &format!("10.77.0.1:{}", first_port(&fleet)));
-    wait_until_done(&fleet, &fleet.upload("a", b"opens the connections").await, 1).await;
-
-    remote.ip("address flush dev cable");
-    remote.ip("address add 10.77.0.9/24 dev cable");
-    wait_until_done(&fleet, &fleet.upload("b", b"the peer has moved").await, 1).await;
-    assert_eq!(fleet.machines().await[0].addr.unwrap().to_string(), "10.77.0.9:9001");
-
-    configure("ip address flush dev cable");
-    configure("ip address add 10.77.0.8/24 dev cable");
-    wait_until_done(&fleet, &fleet.upload("c", b"the server has moved").await, 1).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn peer_downloads_through_the_forwarded_port_that_it_joined_through() {
     let Some(remote) = private_network() else { return };
     let fleet = Fleet::cluster(0, &["--peer-host", "0.0.0.0"]);
@@ -71,35 +54,6 @@ async fn peer_downloads_through_the_forwarded_port_that_it_joined_through() {
     let (peer, _dir) = start_member(&remote, &fleet, EXTERNAL);
     wait_until_done(&fleet, &fleet.upload("a", b"content").await, 1).await;
     assert_eq!(peer.count(RAISED), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn server_behind_nat_is_reported_unreachable_until_it_advertises() {
-    let Some(remote) = private_network() else { return };
-    let flags = ["--peer-host", "0.0.0.0", "--allow-unauthenticated", "--own-copies", "--peer", "10.77.0.2:9001"];
-    let mut fleet = Fleet::open(2, &flags);
-    put_behind_nat(&fleet, &remote, 3);
-    // Upload first: while local peers download, they open connections that the remote peer could use.
-    let file = fleet.upload("a", b"content").await;
-    wait_until_done(&fleet, &file, 2).await;
-    let (peer, _dir) = start_peer(&remote, &["--allow-unauthenticated", "--report-to", EXTERNAL]);
-
-    let is_raised = |ready: &Value| ready["conditions"].to_string().contains("source_unreachable");
-    let origin = format!("10.77.0.1:{}", first_port(&fleet) + 2);
-    for message in [fleet.wait_for("/ready", is_raised).await.to_string(), peer.wait_for_log(RAISED)] {
-        assert!(message.contains(&origin) && message.contains("serve --advertise"), "{message}");
-    }
-
-    fleet.server.stop();
-    fleet.server.restart_with(&["--advertise", EXTERNAL]);
-    fleet.server.process().wait_for_log("advertised as 10.78.0.1:7003");
-    wait_until_done(&fleet, &file, 3).await;
-    peer.wait_for_log("condition cleared: content source unreachable");
-    fleet.wait_for("/ready", |ready| !is_raised(ready)).await;
-
-    // Local peers must reach the origin peer without help from the router or the remote peer.
-    peer.kill();
-    wait_until_done(&fleet, &fleet.upload("b", b"local").await, 2).await;
 }
 
 #[test]
@@ -112,5 +66,55 @@ fn advertise_rejects_ports_that_cannot_be_mapped() {
         let server = Process::start(&["serve", "--advertise", advertise, "--peer-port", port, "--data-dir", data]);
         server.wait_for_log(error);
         assert_eq!(server.wait().code(), Some(2));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn delivery_resumes_after_either_end_changes_its_address() {
+        let Some(remote) = private_network() else { return };
+        let fleet = Fleet::cluster(0, &["--peer-host", "0.0.0.0"]);
+        let _peer = start_member(&remote, &fleet, &format!("10.77.0.1:{}", first_port(&fleet)));
+        wait_until_done(&fleet, &fleet.upload("a", b"opens the connections").await, 1).await;
+
+        remote.ip("address flush dev cable");
+        remote.ip("address add 10.77.0.9/24 dev cable");
+        wait_until_done(&fleet, &fleet.upload("b", b"the peer has moved").await, 1).await;
+        assert_eq!(fleet.machines().await[0].addr.unwrap().to_string(), "10.77.0.9:9001");
+
+        configure("ip address flush dev cable");
+        configure("ip address add 10.77.0.8/24 dev cable");
+        wait_until_done(&fleet, &fleet.upload("c", b"the server has moved").await, 1).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn server_behind_nat_is_reported_unreachable_until_it_advertises() {
+        let Some(remote) = private_network() else { return };
+        let flags = ["--peer-host", "0.0.0.0", "--allow-unauthenticated", "--own-copies", "--peer", "10.77.0.2:9001"];
+        let mut fleet = Fleet::open(2, &flags);
+        put_behind_nat(&fleet, &remote, 3);
+        // Upload first: while local peers download, they open connections that the remote peer could use.
+        let file = fleet.upload("a", b"content").await;
+        wait_until_done(&fleet, &file, 2).await;
+        let (peer, _dir) = start_peer(&remote, &["--allow-unauthenticated", "--report-to", EXTERNAL]);
+
+        let is_raised = |ready: &Value| ready["conditions"].to_string().contains("source_unreachable");
+        let origin = format!("10.77.0.1:{}", first_port(&fleet) + 2);
+        for message in [fleet.wait_for("/ready", is_raised).await.to_string(), peer.wait_for_log(RAISED)] {
+            assert!(message.contains(&origin) && message.contains("serve --advertise"), "{message}");
+        }
+
+        fleet.server.stop();
+        fleet.server.restart_with(&["--advertise", EXTERNAL]);
+        fleet.server.process().wait_for_log("advertised as 10.78.0.1:7003");
+        wait_until_done(&fleet, &file, 3).await;
+        peer.wait_for_log("condition cleared: content source unreachable");
+        fleet.wait_for("/ready", |ready| !is_raised(ready)).await;
+
+        // Local peers must reach the origin peer without help from the router or the remote peer.
+        peer.kill();
+        wait_until_done(&fleet, &fleet.upload("b", b"local").await, 2).await;
     }
 }

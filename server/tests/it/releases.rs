@@ -88,33 +88,6 @@ pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut
     assert_eq!(workspace.read("pulled/page"), "one\n");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn history_tells_who_published_what_and_survives_a_restart() {
-    history_tells_who_published_what_and_how_it_went(&mut Fleet::cluster(0, &[])).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn peers_fetch_only_the_changes_of_promoted_versions() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let deploy =
-        |name: &str| fleet.peer(name, &["--deploy", &format!("alice/{name}={}", workspace.path(name).display())]);
-    let [staging, prod] = ["staging", "prod"].map(deploy);
-    for name in ["staging", "prod"] {
-        fleet.wait_for_machine(name, MachineState::Online).await;
-    }
-    let mut content = random_bytes(2, 5 << 20);
-    for round in 0..3 {
-        content[round << 20] ^= 1;
-        workspace.write("app", &content);
-        for (peer, args) in [(&staging, "push app --name staging"), (&prod, "promote staging prod")] {
-            let report: PushReport = workspace.json(&format!("{args} --wait 1m"));
-            let fetched = peer.wait_for_file(&report.published.file, &content);
-            assert!(round == 0 || fetched < 1 << 20, "`{args}` made a peer fetch {fetched} bytes");
-        }
-    }
-}
-
 /// Runs a script that must succeed, with `grapevine` as `$GV`.
 fn shell(workspace: &Workspace, script: &str) -> Outcome {
     let client = workspace.command("");
@@ -167,58 +140,6 @@ fn piped_diff_applies_with_patch_and_git() {
     assert!(shell(&workspace, script).stderr.contains("the patch is incomplete"));
 }
 
-#[test]
-fn diff_and_dry_run_list_paths_modes_and_lines() {
-    let fleet = Fleet::open(0, &["--keep-versions", "2"]);
-    let workspace = Workspace::new(&fleet);
-    for (path, content) in [("conf", "a\n\tb\n"), ("gone", ""), ("run", "x"), ("same", "same")] {
-        workspace.write(&format!("site/{path}"), content);
-        fs::set_permissions(workspace.path(&format!("site/{path}")), Permissions::from_mode(0o644)).unwrap();
-    }
-    workspace.write("site/image", [0, 1]);
-    assert!(workspace.run("push site --dry-run").starts_with("site, from nothing to this push: 5 added\n"));
-    workspace.refuses("history site", "you have no file named");
-    workspace.run("push site");
-    assert_eq!(workspace.run("push site --dry-run"), "site, from v1 to this push: no changes\n");
-
-    workspace.write("site/conf", "a\r\n\tb\n\u{1b}[2J\n");
-    workspace.write("site/image", [0, 2]);
-    fs::remove_file(workspace.path("site/gone")).unwrap();
-    fs::set_permissions(workspace.path("site/run"), Permissions::from_mode(0o755)).unwrap();
-    symlink("conf", workspace.path("site/li\nnk")).unwrap();
-    let changes = "1 added, 1 removed, 3 changed\n\
-        changed conf (5 B -> 11 B)\n@@ -1,2 +1,3 @@\n-a\n+a^M\n \tb\n+\u{fffd}[2J\n\
-        removed gone\n\
-        changed image (2 B -> 2 B)\n\
-        added li nk (symlink to conf, mode 0777)\n\
-        changed run (mode 0644 -> 0755)\n";
-    assert_eq!(workspace.run("push site --dry-run"), format!("site, from v1 to this push: {changes}"));
-    workspace.run("push site --if-version 1");
-    let on_terminal = shell(&workspace, r#"script -qec '"$GV" diff site' /dev/null"#).stdout;
-    assert_eq!(on_terminal.replace("\r\n", "\n"), format!("site, from v1 to v2: {changes}"));
-    assert!(workspace.run("diff site 2 v1").starts_with("site, from v2 to v1: 1 added, 1 removed, 3 changed\n"));
-
-    for number in 0..1200 {
-        workspace.write(&format!("site/many/{number:04}"), "line\n");
-    }
-    workspace.refuses("push site --if-version 1", "site is at v2, not v1; nothing was published");
-    workspace.refuses("push site --if-version 0", "site already exists, at v2");
-    workspace.refuses("push site --name other --if-version 3", "does not exist, but v3 was expected");
-    workspace.refuses(&format!("push site -m {}", "x".repeat(1001)), "the limit is 1000");
-    workspace.run("push site");
-    let diff: DiffOut = workspace.json("diff site");
-    assert_eq!([diff.added, diff.changes.len() as u64], [1201, 1000]);
-    assert_eq!(diff.changes.iter().filter(|change| change.patch.is_some()).count(), 100);
-    assert!(workspace.run("diff site").ends_with("… omitted: the lines of the later files, and 201 more changes\n"));
-    workspace.refuses("diff site 1 3", "pruned");
-    workspace.refuses("diff site 2 9", "site has no such version");
-    workspace.write("file", "text");
-    workspace.run("push file");
-    workspace.write("file", "a\rb\n");
-    assert!(workspace.run("push file --dry-run").ends_with("\n+a^Mb\n"));
-    workspace.refuses("promote file site", "only one of the two names is a directory");
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn viewers_list_every_owners_names_and_histories_but_read_no_content() {
     let fleet = Fleet::open(0, &[]);
@@ -261,4 +182,89 @@ async fn viewers_list_every_owners_names_and_histories_but_read_no_content() {
     assert_eq!(run(&admin, "promote ci/conf ci/prod").status, Some(0));
     assert_eq!(run(&ci, "pull prod -").stdout, "one");
     assert!(run(&admin, "diff ci/conf").stdout.contains("-two"));
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn history_tells_who_published_what_and_survives_a_restart() {
+        history_tells_who_published_what_and_how_it_went(&mut Fleet::cluster(0, &[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn peers_fetch_only_the_changes_of_promoted_versions() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let deploy =
+            |name: &str| fleet.peer(name, &["--deploy", &format!("alice/{name}={}", workspace.path(name).display())]);
+        let [staging, prod] = ["staging", "prod"].map(deploy);
+        for name in ["staging", "prod"] {
+            fleet.wait_for_machine(name, MachineState::Online).await;
+        }
+        let mut content = random_bytes(2, 5 << 20);
+        for round in 0..3 {
+            content[round << 20] ^= 1;
+            workspace.write("app", &content);
+            for (peer, args) in [(&staging, "push app --name staging"), (&prod, "promote staging prod")] {
+                let report: PushReport = workspace.json(&format!("{args} --wait 1m"));
+                let fetched = peer.wait_for_file(&report.published.file, &content);
+                assert!(round == 0 || fetched < 1 << 20, "`{args}` made a peer fetch {fetched} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn diff_and_dry_run_list_paths_modes_and_lines() {
+        let fleet = Fleet::open(0, &["--keep-versions", "2"]);
+        let workspace = Workspace::new(&fleet);
+        for (path, content) in [("conf", "a\n\tb\n"), ("gone", ""), ("run", "x"), ("same", "same")] {
+            workspace.write(&format!("site/{path}"), content);
+            fs::set_permissions(workspace.path(&format!("site/{path}")), Permissions::from_mode(0o644)).unwrap();
+        }
+        workspace.write("site/image", [0, 1]);
+        assert!(workspace.run("push site --dry-run").starts_with("site, from nothing to this push: 5 added\n"));
+        workspace.refuses("history site", "you have no file named");
+        workspace.run("push site");
+        assert_eq!(workspace.run("push site --dry-run"), "site, from v1 to this push: no changes\n");
+
+        workspace.write("site/conf", "a\r\n\tb\n\u{1b}[2J\n");
+        workspace.write("site/image", [0, 2]);
+        fs::remove_file(workspace.path("site/gone")).unwrap();
+        fs::set_permissions(workspace.path("site/run"), Permissions::from_mode(0o755)).unwrap();
+        symlink("conf", workspace.path("site/li\nnk")).unwrap();
+        let changes = "1 added, 1 removed, 3 changed\n\
+            changed conf (5 B -> 11 B)\n@@ -1,2 +1,3 @@\n-a\n+a^M\n \tb\n+\u{fffd}[2J\n\
+            removed gone\n\
+            changed image (2 B -> 2 B)\n\
+            added li nk (symlink to conf, mode 0777)\n\
+            changed run (mode 0644 -> 0755)\n";
+        assert_eq!(workspace.run("push site --dry-run"), format!("site, from v1 to this push: {changes}"));
+        workspace.run("push site --if-version 1");
+        let on_terminal = shell(&workspace, r#"script -qec '"$GV" diff site' /dev/null"#).stdout;
+        assert_eq!(on_terminal.replace("\r\n", "\n"), format!("site, from v1 to v2: {changes}"));
+        assert!(workspace.run("diff site 2 v1").starts_with("site, from v2 to v1: 1 added, 1 removed, 3 changed\n"));
+
+        for number in 0..1200 {
+            workspace.write(&format!("site/many/{number:04}"), "line\n");
+        }
+        workspace.refuses("push site --if-version 1", "site is at v2, not v1; nothing was published");
+        workspace.refuses("push site --if-version 0", "site already exists, at v2");
+        workspace.refuses("push site --name other --if-version 3", "does not exist, but v3 was expected");
+        workspace.refuses(&format!("push site -m {}", "x".repeat(1001)), "the limit is 1000");
+        workspace.run("push site");
+        let diff: DiffOut = workspace.json("diff site");
+        assert_eq!([diff.added, diff.changes.len() as u64], [1201, 1000]);
+        assert_eq!(diff.changes.iter().filter(|change| change.patch.is_some()).count(), 100);
+        assert!(
+            workspace.run("diff site").ends_with("… omitted: the lines of the later files, and 201 more changes\n")
+        );
+        workspace.refuses("diff site 1 3", "pruned");
+        workspace.refuses("diff site 2 9", "site has no such version");
+        workspace.write("file", "text");
+        workspace.run("push file");
+        workspace.write("file", "a\rb\n");
+        assert!(workspace.run("push file --dry-run").ends_with("\n+a^Mb\n"));
+        workspace.refuses("promote file site", "only one of the two names is a directory");
+    }
 }

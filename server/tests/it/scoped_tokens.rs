@@ -95,43 +95,6 @@ async fn every_route_keeps_a_scoped_token_to_its_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn scoped_token_publishes_waits_pulls_and_rolls_back_and_nothing_else() {
-    let scoped = Scoped::start().await;
-    scoped.workspace.write("page", "new");
-    for args in [
-        "push page --name web/site --wait 1m",
-        "history web/site",
-        "rollback web/site --wait 1m",
-        "promote web/site robots.txt",
-    ] {
-        let outcome = scoped.run(args);
-        assert_eq!(outcome.status, Some(0), "{args}: {outcome:#?}");
-    }
-    assert_eq!(scoped.run("pull web/site -").stdout, "web");
-    for args in [
-        "push page --name db/private",
-        "push page --name web/site --now",
-        "push page --name bob/web/site",
-        "promote web/site db/new",
-        "rm web/site",
-        "policy web/site --stages 1,100%",
-    ] {
-        let outcome = scoped.run(args);
-        assert!(outcome.status == Some(1) && outcome.stderr.contains("Forbidden"), "{args}: {outcome:#?}");
-    }
-    assert!(scoped.run("pull db/private -").stderr.contains("no file named db/private"));
-    let rename = scoped.request(Method::PUT, &format!("/files/{}", scoped.inside.id)).header("if-match", "*");
-    let as_bob = reqwest::Client::new().get(format!("{}/files", scoped.fleet.url)).header("x-user-id", "bob");
-    for request in [
-        rename.multipart(form("web/new", b"x")),
-        scoped.request(Method::POST, "/files").multipart(form("db/new", b"x")),
-        as_bob.bearer_auth(&scoped.token),
-    ] {
-        assert_eq!(request.send().await.unwrap().status(), 403);
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn session_and_stream_have_the_scope_of_their_token() {
     let scoped = Scoped::start().await;
     let create = scoped.fleet.request(Method::POST, "/tokens").bearer_auth(&scoped.full_token);
@@ -214,5 +177,46 @@ fn scope_that_is_empty_or_matches_nothing_causes_a_warning() {
             "{outcome:?}"
         );
         assert!(outcome.stderr.contains(expected), "{outcome:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn scoped_token_publishes_waits_pulls_and_rolls_back_and_nothing_else() {
+        let scoped = Scoped::start().await;
+        scoped.workspace.write("page", "new");
+        for args in [
+            "push page --name web/site --wait 1m",
+            "history web/site",
+            "rollback web/site --wait 1m",
+            "promote web/site robots.txt",
+        ] {
+            let outcome = scoped.run(args);
+            assert_eq!(outcome.status, Some(0), "{args}: {outcome:#?}");
+        }
+        assert_eq!(scoped.run("pull web/site -").stdout, "web");
+        for args in [
+            "push page --name db/private",
+            "push page --name web/site --now",
+            "push page --name bob/web/site",
+            "promote web/site db/new",
+            "rm web/site",
+            "policy web/site --stages 1,100%",
+        ] {
+            let outcome = scoped.run(args);
+            assert!(outcome.status == Some(1) && outcome.stderr.contains("Forbidden"), "{args}: {outcome:#?}");
+        }
+        assert!(scoped.run("pull db/private -").stderr.contains("no file named db/private"));
+        let rename = scoped.request(Method::PUT, &format!("/files/{}", scoped.inside.id)).header("if-match", "*");
+        let as_bob = reqwest::Client::new().get(format!("{}/files", scoped.fleet.url)).header("x-user-id", "bob");
+        for request in [
+            rename.multipart(form("web/new", b"x")),
+            scoped.request(Method::POST, "/files").multipart(form("db/new", b"x")),
+            as_bob.bearer_auth(&scoped.token),
+        ] {
+            assert_eq!(request.send().await.unwrap().status(), 403);
+        }
     }
 }

@@ -67,26 +67,6 @@ async fn foreign_cookies_are_ignored() {
     }
 }
 
-#[tokio::test]
-async fn sign_out_and_revocation_end_the_session_and_its_stream() {
-    let app = App::start().await;
-    let token = add_user_with_token(&app.dir, "ann", UserRole::User);
-    for (cookie, is_revoked) in [(sign_in(&app, &token).await, false), (sign_in(&app, &token).await, true)] {
-        let mut request = format!("ws://{}/ws", app.address).into_client_request().unwrap();
-        request.headers_mut().insert("cookie", cookie.parse().unwrap());
-        let (mut socket, _) = connect_async(request).await.unwrap();
-        assert!(timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap().is_text());
-        if is_revoked {
-            revoke_token(&app.dir, token.split('_').nth(1).unwrap()).unwrap();
-        } else {
-            assert_eq!(get(&app, "/signout", &cookie).await.status(), 303);
-        }
-        assert_problem(get(&app, "/me", &cookie).await, 401, "wrong-token").await;
-        let closed = async { while !matches!(socket.next().await.unwrap().unwrap(), Message::Close(_)) {} };
-        timeout(TIMEOUT, closed).await.unwrap();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_survive_a_crash_and_do_not_clash_on_one_host() {
     let dir = tempfile::tempdir().unwrap();
@@ -132,4 +112,28 @@ async fn clients_are_told_not_to_keep_tokens() {
     assert_eq!(created.headers()["cache-control"], "no-store");
     let response = get(&app, "/signout", &cookie).await;
     assert_eq!(response.headers()["set-cookie"], "grapevine=; Max-Age=0; HttpOnly; SameSite=Strict; Path=/");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn sign_out_and_revocation_end_the_session_and_its_stream() {
+        let app = App::start().await;
+        let token = add_user_with_token(&app.dir, "ann", UserRole::User);
+        for (cookie, is_revoked) in [(sign_in(&app, &token).await, false), (sign_in(&app, &token).await, true)] {
+            let mut request = format!("ws://{}/ws", app.address).into_client_request().unwrap();
+            request.headers_mut().insert("cookie", cookie.parse().unwrap());
+            let (mut socket, _) = connect_async(request).await.unwrap();
+            assert!(timeout(TIMEOUT, socket.next()).await.unwrap().unwrap().unwrap().is_text());
+            if is_revoked {
+                revoke_token(&app.dir, token.split('_').nth(1).unwrap()).unwrap();
+            } else {
+                assert_eq!(get(&app, "/signout", &cookie).await.status(), 303);
+            }
+            assert_problem(get(&app, "/me", &cookie).await, 401, "wrong-token").await;
+            let closed = async { while !matches!(socket.next().await.unwrap().unwrap(), Message::Close(_)) {} };
+            timeout(TIMEOUT, closed).await.unwrap();
+        }
+    }
 }

@@ -130,70 +130,6 @@ fn bytes_read_by_push(workspace: &Workspace, flags: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_side_reads_and_stores_in_proportion_to_the_change() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let peer = linking_peer(&fleet, &workspace, &[]).await;
-    write_site(&workspace, 16 << 20);
-    assert!(bytes_read_by_push(&workspace, "") > 32 * MIB);
-    let inode = |path: &str| workspace.path(path).metadata().unwrap().ino();
-    let neighbour = inode("live/large/a");
-    let stored = stored_bytes(fleet.server.dir());
-    let [_, server_written] = fleet.server.process().io_bytes();
-    let [peer_read, peer_written] = peer.process().io_bytes();
-
-    // Only the change time shows this edit. The new file moves everything after it, and shares a chunk with `large/a`.
-    edit_in_place(&workspace.path("site/d3/f70"), b"edited", 100);
-    workspace.write("site/d9/new", "new");
-    assert!(bytes_read_by_push(&workspace, "") < 2 * MIB);
-    assert_live(&workspace);
-    assert_eq!(inode("live/large/a"), neighbour);
-    assert!(stored_bytes(fleet.server.dir()) - stored < MIB);
-    assert!(fleet.server.process().io_bytes()[1] - server_written < 3 * MIB);
-    let [read, written] = peer.process().io_bytes();
-    assert!(
-        read - peer_read < 4 * MIB && written - peer_written < 2 * MIB,
-        "{} {}",
-        read - peer_read,
-        written - peer_written
-    );
-
-    let before = fleet.server.process().io_bytes();
-    assert!(bytes_read_by_push(&workspace, "") < MIB / 4);
-    let after = fleet.server.process().io_bytes();
-    assert!(after[0] - before[0] < MIB / 2 && after[1] - before[1] < MIB / 2, "{before:?} {after:?}");
-
-    assert!(bytes_read_by_push(&workspace, " --rescan") > 32 * MIB);
-    for (path, _) in files_in(&workspace.path("cache")).values() {
-        edit_in_place(path, b"damage", 100);
-    }
-    assert!(bytes_read_by_push(&workspace, "") > 32 * MIB);
-    assert_eq!(workspace.run("history site").lines().count(), 3, "a heading and two versions");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn change_needs_room_only_for_itself() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let peer = deploying_peer(&fleet, &workspace, &["--disk-quota", "15MiB"]).await;
-    write_site(&workspace, 4 << 20);
-    workspace.run("push site --wait 1m");
-    // During a rollout, the machine must keep the last good version too.
-    workspace.run("policy site --soak 0");
-    for number in 0..3 {
-        workspace.write(&format!("site/d{number}/new"), "new");
-        workspace.run("push site --wait 1m");
-        assert_live(&workspace);
-    }
-    for (seed, name) in [(1, "a"), (2, "b")] {
-        workspace.write(&format!("site/large/{name}"), random_bytes(2000 + seed, 4 << 20));
-    }
-    let report = workspace.expect(1, "push site --wait 1m").stdout;
-    assert!(report.contains("space"), "{report}");
-    assert!(stored_bytes(peer.dir()) < 15 * MIB);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn local_edits_and_edits_by_a_check_never_carry_over() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
@@ -215,87 +151,8 @@ async fn local_edits_and_edits_by_a_check_never_carry_over() {
     assert_live(&workspace);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn layered_version_is_served_exported_backed_up_and_restored() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::cluster(1, &["--keep-versions", "2"]);
-    let workspace = Workspace::new(&fleet);
-    let [copies, links] = ["copies", "links"].map(|name| dir.path().join(name).display().to_string());
-    let _peers =
-        [fleet.peer("copies", &["--export", &copies]), fleet.peer("links", &["--export", &links, "--export-links"])];
-    fleet
-        .wait_for_machines(|machines| machines.iter().filter(|it| it.state == MachineState::Online).count() == 3)
-        .await;
-    write_site(&workspace, 4 << 20);
-    let backup = format!("backup backup --data-dir {}", fleet.server.dir().display());
-    for version in 1..=4 {
-        workspace.write(&format!("site/d{version}/new"), "new");
-        workspace.run("push site --wait 1m");
-        workspace.run(&backup);
-    }
-    let content = archive(&workspace.path("site"));
-    let limit = content.len() as u64 + 2 * MIB;
-    for export in [copies, links] {
-        assert!(fs::read(Path::new(&export).join("alice/site")).unwrap() == content, "{export}");
-    }
-    let range = || fleet.request(Method::GET, "/names/site").header("range", "bytes=100000-4000000");
-    assert!(!range().send().await.unwrap().headers().contains_key("repr-digest"), "a range read the whole file");
-    let digest = format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&content)));
-    let asked = range().header("want-repr-digest", "sha-512=0, sha-256=1");
-    assert_eq!(asked.send().await.unwrap().headers()["repr-digest"], digest);
-    let partial = range().send().await.unwrap();
-    assert_eq!(partial.headers()["repr-digest"], digest);
-    assert!(partial.bytes().await.unwrap() == content[100_000..=4_000_000]);
-    workspace.run("pull site pulled");
-    assert!(archive(&workspace.path("pulled")) == content);
-
-    workspace.run("backup backup --verify");
-    workspace.run("restore backup --data-dir restored");
-    fleet.server.stop();
-    for dir in [fleet.server.dir(), &workspace.path("backup"), &workspace.path("restored")] {
-        assert!(stored_bytes(dir) < limit, "{}: {}", dir.display(), stored_bytes(dir));
-    }
-    workspace.run(&format!("fsck --data-dir {}", fleet.server.dir().display()));
-    assert!(workspace.run("fsck --data-dir restored").contains("2 blobs checked; 0 problems"));
-    edit_in_place(&largest_pack(&workspace.path("backup")), b"damage", 6 * MIB);
-    assert!(workspace.expect(1, "backup backup --verify").stderr.contains("2 damaged files"));
-}
-
 fn largest_pack(dir: &Path) -> PathBuf {
     files_in(&dir.join("contents")).into_values().max_by_key(|(_, bytes)| *bytes).unwrap().0
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn damage_in_a_shared_pack_is_never_inherited_by_a_push_and_is_repaired_on_a_peer() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let peer = deploying_peer(&fleet, &workspace, &["--scrub-interval", "1s", "--scrub-limit", "1GiB"]).await;
-    write_site(&workspace, 6 << 20);
-    workspace.run("push site --wait 1m");
-    workspace.write("site/d1/new", "new");
-    workspace.run("push site --wait 1m");
-
-    let content = archive(&workspace.path("site"));
-    let repaired = peer.dir().join("contents").join(blake3::hash(&content).to_string());
-    assert!(!repaired.exists(), "the blob is layered");
-    edit_in_place(&largest_pack(peer.dir()), b"damage", 10 * MIB);
-    eventually("the scrub has the blob repaired", async || fs::read(&repaired).is_ok_and(|it| it == content)).await;
-
-    edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 10 * MIB);
-    workspace.write("site/d2/new", "new");
-    workspace.run("push site --wait 1m");
-    assert!(fleet.get_response("/names/site").await.bytes().await.unwrap() == archive(&workspace.path("site")));
-    assert_live(&workspace);
-
-    let content = archive(&workspace.path("site"));
-    let hash = ContentHash(blake3::hash(&content).into());
-    let blobs = fleet.server.dir().join("contents");
-    edit_in_place(&directory::plain_path(&blobs, hash), b"damage", 10 * MIB);
-    workspace.run("push site --rescan");
-    // The repaired copy is layered if the server has salvaged it before the client's second attempt.
-    let mut stored = vec![0; content.len()];
-    directory::open(&blobs, hash).unwrap().read_exact_at(&mut stored, 0).unwrap();
-    assert!(stored == content, "a rescan repairs the server's copy");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -333,14 +190,163 @@ async fn text_is_uploaded_compressed_and_decompression_is_bounded() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn random_edits_pushes_and_kills_keep_every_version_and_leak_no_space() {
-    let mut fleet = Fleet::cluster(0, &["--keep-versions", model::KEPT]);
-    let dir = fleet.server.dir().to_owned();
-    model::run(&mut fleet, None, async |limit| {
-        eventually("the server has freed the space", async || stored_bytes(&dir) <= limit).await;
-    })
-    .await;
-    fleet.server.stop();
-    Workspace::offline().run(&format!("fsck --data-dir {}", dir.display()));
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_side_reads_and_stores_in_proportion_to_the_change() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let peer = linking_peer(&fleet, &workspace, &[]).await;
+        write_site(&workspace, 16 << 20);
+        assert!(bytes_read_by_push(&workspace, "") > 32 * MIB);
+        let inode = |path: &str| workspace.path(path).metadata().unwrap().ino();
+        let neighbour = inode("live/large/a");
+        let stored = stored_bytes(fleet.server.dir());
+        let [_, server_written] = fleet.server.process().io_bytes();
+        let [peer_read, peer_written] = peer.process().io_bytes();
+
+        // Only the change time shows this edit. The new file moves everything after it, and shares a chunk with `large/a`.
+        edit_in_place(&workspace.path("site/d3/f70"), b"edited", 100);
+        workspace.write("site/d9/new", "new");
+        assert!(bytes_read_by_push(&workspace, "") < 2 * MIB);
+        assert_live(&workspace);
+        assert_eq!(inode("live/large/a"), neighbour);
+        assert!(stored_bytes(fleet.server.dir()) - stored < MIB);
+        assert!(fleet.server.process().io_bytes()[1] - server_written < 3 * MIB);
+        let [read, written] = peer.process().io_bytes();
+        assert!(
+            read - peer_read < 4 * MIB && written - peer_written < 2 * MIB,
+            "{} {}",
+            read - peer_read,
+            written - peer_written
+        );
+
+        let before = fleet.server.process().io_bytes();
+        assert!(bytes_read_by_push(&workspace, "") < MIB / 4);
+        let after = fleet.server.process().io_bytes();
+        assert!(after[0] - before[0] < MIB / 2 && after[1] - before[1] < MIB / 2, "{before:?} {after:?}");
+
+        assert!(bytes_read_by_push(&workspace, " --rescan") > 32 * MIB);
+        for (path, _) in files_in(&workspace.path("cache")).values() {
+            edit_in_place(path, b"damage", 100);
+        }
+        assert!(bytes_read_by_push(&workspace, "") > 32 * MIB);
+        assert_eq!(workspace.run("history site").lines().count(), 3, "a heading and two versions");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn change_needs_room_only_for_itself() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let peer = deploying_peer(&fleet, &workspace, &["--disk-quota", "15MiB"]).await;
+        write_site(&workspace, 4 << 20);
+        workspace.run("push site --wait 1m");
+        // During a rollout, the machine must keep the last good version too.
+        workspace.run("policy site --soak 0");
+        for number in 0..3 {
+            workspace.write(&format!("site/d{number}/new"), "new");
+            workspace.run("push site --wait 1m");
+            assert_live(&workspace);
+        }
+        for (seed, name) in [(1, "a"), (2, "b")] {
+            workspace.write(&format!("site/large/{name}"), random_bytes(2000 + seed, 4 << 20));
+        }
+        let report = workspace.expect(1, "push site --wait 1m").stdout;
+        assert!(report.contains("space"), "{report}");
+        assert!(stored_bytes(peer.dir()) < 15 * MIB);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn layered_version_is_served_exported_backed_up_and_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut fleet = Fleet::cluster(1, &["--keep-versions", "2"]);
+        let workspace = Workspace::new(&fleet);
+        let [copies, links] = ["copies", "links"].map(|name| dir.path().join(name).display().to_string());
+        let _peers = [
+            fleet.peer("copies", &["--export", &copies]),
+            fleet.peer("links", &["--export", &links, "--export-links"]),
+        ];
+        fleet
+            .wait_for_machines(|machines| machines.iter().filter(|it| it.state == MachineState::Online).count() == 3)
+            .await;
+        write_site(&workspace, 4 << 20);
+        let backup = format!("backup backup --data-dir {}", fleet.server.dir().display());
+        for version in 1..=4 {
+            workspace.write(&format!("site/d{version}/new"), "new");
+            workspace.run("push site --wait 1m");
+            workspace.run(&backup);
+        }
+        let content = archive(&workspace.path("site"));
+        let limit = content.len() as u64 + 2 * MIB;
+        for export in [copies, links] {
+            assert!(fs::read(Path::new(&export).join("alice/site")).unwrap() == content, "{export}");
+        }
+        let range = || fleet.request(Method::GET, "/names/site").header("range", "bytes=100000-4000000");
+        assert!(!range().send().await.unwrap().headers().contains_key("repr-digest"), "a range read the whole file");
+        let digest = format!("sha-256=:{}:", STANDARD.encode(Sha256::digest(&content)));
+        let asked = range().header("want-repr-digest", "sha-512=0, sha-256=1");
+        assert_eq!(asked.send().await.unwrap().headers()["repr-digest"], digest);
+        let partial = range().send().await.unwrap();
+        assert_eq!(partial.headers()["repr-digest"], digest);
+        assert!(partial.bytes().await.unwrap() == content[100_000..=4_000_000]);
+        workspace.run("pull site pulled");
+        assert!(archive(&workspace.path("pulled")) == content);
+
+        workspace.run("backup backup --verify");
+        workspace.run("restore backup --data-dir restored");
+        fleet.server.stop();
+        for dir in [fleet.server.dir(), &workspace.path("backup"), &workspace.path("restored")] {
+            assert!(stored_bytes(dir) < limit, "{}: {}", dir.display(), stored_bytes(dir));
+        }
+        workspace.run(&format!("fsck --data-dir {}", fleet.server.dir().display()));
+        assert!(workspace.run("fsck --data-dir restored").contains("2 blobs checked; 0 problems"));
+        edit_in_place(&largest_pack(&workspace.path("backup")), b"damage", 6 * MIB);
+        assert!(workspace.expect(1, "backup backup --verify").stderr.contains("2 damaged files"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn damage_in_a_shared_pack_is_never_inherited_by_a_push_and_is_repaired_on_a_peer() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let peer = deploying_peer(&fleet, &workspace, &["--scrub-interval", "1s", "--scrub-limit", "1GiB"]).await;
+        write_site(&workspace, 6 << 20);
+        workspace.run("push site --wait 1m");
+        workspace.write("site/d1/new", "new");
+        workspace.run("push site --wait 1m");
+
+        let content = archive(&workspace.path("site"));
+        let repaired = peer.dir().join("contents").join(blake3::hash(&content).to_string());
+        assert!(!repaired.exists(), "the blob is layered");
+        edit_in_place(&largest_pack(peer.dir()), b"damage", 10 * MIB);
+        eventually("the scrub has the blob repaired", async || fs::read(&repaired).is_ok_and(|it| it == content)).await;
+
+        edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 10 * MIB);
+        workspace.write("site/d2/new", "new");
+        workspace.run("push site --wait 1m");
+        assert!(fleet.get_response("/names/site").await.bytes().await.unwrap() == archive(&workspace.path("site")));
+        assert_live(&workspace);
+
+        let content = archive(&workspace.path("site"));
+        let hash = ContentHash(blake3::hash(&content).into());
+        let blobs = fleet.server.dir().join("contents");
+        edit_in_place(&directory::plain_path(&blobs, hash), b"damage", 10 * MIB);
+        workspace.run("push site --rescan");
+        // The repaired copy is layered if the server has salvaged it before the client's second attempt.
+        let mut stored = vec![0; content.len()];
+        directory::open(&blobs, hash).unwrap().read_exact_at(&mut stored, 0).unwrap();
+        assert!(stored == content, "a rescan repairs the server's copy");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn random_edits_pushes_and_kills_keep_every_version_and_leak_no_space() {
+        let mut fleet = Fleet::cluster(0, &["--keep-versions", model::KEPT]);
+        let dir = fleet.server.dir().to_owned();
+        model::run(&mut fleet, None, async |limit| {
+            eventually("the server has freed the space", async || stored_bytes(&dir) <= limit).await;
+        })
+        .await;
+        fleet.server.stop();
+        Workspace::offline().run(&format!("fsck --data-dir {}", dir.display()));
+    }
 }

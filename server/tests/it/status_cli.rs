@@ -49,65 +49,6 @@ fn start_waiting(url: &str, file: &str) -> Process {
 }
 
 #[tokio::test]
-async fn status_lists_failures_first_with_hook_output() {
-    let (fleet, hook) = (Fleet::open(0, &[]), FailingHook::new("syntax error\n\x1b[2Jin line 3\n"));
-    let mut peers = fleet.peers(2).await;
-    let _failing = fleet.peer("worker-10", &hook.flags());
-    peers[1].kill();
-    let file = fleet.upload("app.conf", b"1").await;
-    let states =
-        [("worker-10", RolloutState::Failed), ("web-02", RolloutState::Offline), ("web-01", RolloutState::Done)];
-    fleet.wait_for_states(&file, &states).await;
-
-    let (text, _) = run(&fleet.url, "status app.conf --wait 100ms", 1);
-    let starts = [
-        "app.conf v1: 1 of 3 machines done, 1 failed, 1 offline",
-        "  worker-10  failed   ",
-        "      | syntax error",
-        "      | ",
-        "  web-02     offline  ",
-        "  web-01     done     ",
-    ];
-    assert_eq!(text.lines().count(), starts.len(), "{text}");
-    assert!(text.lines().zip(starts).all(|(line, start)| line.starts_with(start)), "{text}");
-    let rollout: DeliveryOut = serde_json::from_str(&run(&fleet.url, "status app.conf --json", 1).0).unwrap();
-    assert_eq!((rollout.id, rollout.done, rollout.machines.len()), (file.id, 1, 3));
-
-    let closed_pipe = std::io::pipe().unwrap().1;
-    assert_eq!(command(&fleet.url, "status app.conf").stdout(closed_pipe).output().unwrap().status.code(), Some(1));
-}
-
-#[tokio::test]
-async fn forgetting_an_offline_machine_completes_the_rollout() {
-    let fleet = Fleet::open(0, &[]);
-    let (url, mut peers) = (&fleet.url, fleet.peers(2).await);
-    let old = fleet.upload("old", b"1").await;
-    fleet.upload("new", b"2").await;
-    run(url, "status --wait 1m", 0);
-    peers[1].kill();
-    let offline = fleet.wait_for_machine("web-02", MachineState::Offline).await;
-    fleet.wait_for_rollout(&fleet.replace(&old, b"3").await, |rollout| rollout.done == 1).await;
-
-    run(url, "status old", 1);
-    run(url, "status old --wait 100ms", 3);
-    let expected = [
-        "1 of 2 files complete; 1 of 2 machines online, 1 offline",
-        "  alice/old  v2  1 of 2 machines done, 1 offline",
-        "  alice/new  v1  2 of 2 machines done",
-    ];
-    assert_eq!(run(url, "status --wait 100ms", 3).0.lines().collect::<Vec<_>>(), expected);
-    let (table, _) = run(url, "machines", 0);
-    assert!(table.lines().nth(2).unwrap().starts_with("web-02  offline  "), "{table}");
-
-    assert_error(url, "machines forget web-01", 1, "online");
-    assert_error(url, "machines forget web", 2, "did you mean web-01 or web-02?");
-    let (json, _) = run(url, &format!("machines --json forget {}", offline.id.short()), 0);
-    assert_eq!(serde_json::from_str::<MachineOut>(&json).unwrap().id, offline.id);
-    assert_error(url, "machines forget web-02", 2, "no machine has the name");
-    run(url, "status old", 0);
-}
-
-#[tokio::test]
 async fn file_is_found_by_id_name_or_owner_and_name() {
     let fleet = Fleet::open(0, &[]);
     let url = &fleet.url;
@@ -131,24 +72,6 @@ async fn file_is_found_by_id_name_or_owner_and_name() {
 }
 
 #[tokio::test]
-async fn wait_survives_a_server_restart() {
-    let mut fleet = Fleet::open(0, &[]);
-    fleet.upload("app.conf", b"1").await;
-    let before = start_waiting(&fleet.url, "app.conf");
-    fleet.server.kill();
-    let during = start(&fleet.url, "status app.conf --wait 1h");
-    before.wait_for_log("retrying");
-    during.wait_for_log("retrying");
-    assert!(run(&fleet.url, "status app.conf --wait 100ms", 1).1.contains("Connection refused"));
-    fleet.server.restart();
-    let _peer = fleet.peer("web-1", &[]);
-    for status in [before, during] {
-        status.wait_for_log("app.conf v1: 1 of 1 machine done");
-        assert!(status.wait().success());
-    }
-}
-
-#[tokio::test]
 async fn wait_ends_when_the_version_is_superseded_or_deleted() {
     for kept in ["1", "2"] {
         let fleet = Fleet::open(0, &["--keep-versions", kept]);
@@ -165,25 +88,6 @@ async fn wait_ends_when_the_version_is_superseded_or_deleted() {
     }
 }
 
-#[tokio::test]
-async fn watch_names_machines_and_keeps_the_released_json_format() {
-    let fleet = Fleet::open(0, &[]);
-    let _first = fleet.peers(1).await;
-    let [text, json, fleet_json] =
-        ["watch", "watch --json", "watch --json --fleet"].map(|args| start(&fleet.url, args));
-    text.wait_for_log("1 of 1 machine online");
-    json.wait_for_log(r#""format":8"#);
-    fleet_json.wait_for_log(r#""format":9"#);
-    let _second = fleet.peer("db", &[]);
-    text.wait_for_log("machine db is online");
-    let file = fleet.upload("app.conf", b"1").await;
-    text.wait_for_logs(&["web-01 finished", "db finished", "v1: 2 of 2 machines done"]);
-    assert_eq!(text.count("machines done"), 1);
-    fleet_json.wait_for_log("machine_changed");
-    json.wait_for_log(&file.id);
-    assert_eq!(json.count("machine_changed"), 0);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn machines_lists_rejections_without_naming_files() {
     let mut fleet = Fleet::cluster(0, &[]);
@@ -197,4 +101,104 @@ async fn machines_lists_rejections_without_naming_files() {
     let (table, _) = run(&fleet.url, "machines", 0);
     assert!(table.contains("web rejected 200 updates, most recently from itself: the update is unsigned"), "{table}");
     assert!(!run(&fleet.url, "machines --json", 0).0.contains("secret"));
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn status_lists_failures_first_with_hook_output() {
+        let (fleet, hook) = (Fleet::open(0, &[]), FailingHook::new("syntax error\n\x1b[2Jin line 3\n"));
+        let mut peers = fleet.peers(2).await;
+        let _failing = fleet.peer("worker-10", &hook.flags());
+        peers[1].kill();
+        let file = fleet.upload("app.conf", b"1").await;
+        let states =
+            [("worker-10", RolloutState::Failed), ("web-02", RolloutState::Offline), ("web-01", RolloutState::Done)];
+        fleet.wait_for_states(&file, &states).await;
+
+        let (text, _) = run(&fleet.url, "status app.conf --wait 100ms", 1);
+        let starts = [
+            "app.conf v1: 1 of 3 machines done, 1 failed, 1 offline",
+            "  worker-10  failed   ",
+            "      | syntax error",
+            "      | ",
+            "  web-02     offline  ",
+            "  web-01     done     ",
+        ];
+        assert_eq!(text.lines().count(), starts.len(), "{text}");
+        assert!(text.lines().zip(starts).all(|(line, start)| line.starts_with(start)), "{text}");
+        let rollout: DeliveryOut = serde_json::from_str(&run(&fleet.url, "status app.conf --json", 1).0).unwrap();
+        assert_eq!((rollout.id, rollout.done, rollout.machines.len()), (file.id, 1, 3));
+
+        let closed_pipe = std::io::pipe().unwrap().1;
+        assert_eq!(command(&fleet.url, "status app.conf").stdout(closed_pipe).output().unwrap().status.code(), Some(1));
+    }
+
+    #[tokio::test]
+    async fn forgetting_an_offline_machine_completes_the_rollout() {
+        let fleet = Fleet::open(0, &[]);
+        let (url, mut peers) = (&fleet.url, fleet.peers(2).await);
+        let old = fleet.upload("old", b"1").await;
+        fleet.upload("new", b"2").await;
+        run(url, "status --wait 1m", 0);
+        peers[1].kill();
+        let offline = fleet.wait_for_machine("web-02", MachineState::Offline).await;
+        fleet.wait_for_rollout(&fleet.replace(&old, b"3").await, |rollout| rollout.done == 1).await;
+
+        run(url, "status old", 1);
+        run(url, "status old --wait 100ms", 3);
+        let expected = [
+            "1 of 2 files complete; 1 of 2 machines online, 1 offline",
+            "  alice/old  v2  1 of 2 machines done, 1 offline",
+            "  alice/new  v1  2 of 2 machines done",
+        ];
+        assert_eq!(run(url, "status --wait 100ms", 3).0.lines().collect::<Vec<_>>(), expected);
+        let (table, _) = run(url, "machines", 0);
+        assert!(table.lines().nth(2).unwrap().starts_with("web-02  offline  "), "{table}");
+
+        assert_error(url, "machines forget web-01", 1, "online");
+        assert_error(url, "machines forget web", 2, "did you mean web-01 or web-02?");
+        let (json, _) = run(url, &format!("machines --json forget {}", offline.id.short()), 0);
+        assert_eq!(serde_json::from_str::<MachineOut>(&json).unwrap().id, offline.id);
+        assert_error(url, "machines forget web-02", 2, "no machine has the name");
+        run(url, "status old", 0);
+    }
+
+    #[tokio::test]
+    async fn wait_survives_a_server_restart() {
+        let mut fleet = Fleet::open(0, &[]);
+        fleet.upload("app.conf", b"1").await;
+        let before = start_waiting(&fleet.url, "app.conf");
+        fleet.server.kill();
+        let during = start(&fleet.url, "status app.conf --wait 1h");
+        before.wait_for_log("retrying");
+        during.wait_for_log("retrying");
+        assert!(run(&fleet.url, "status app.conf --wait 100ms", 1).1.contains("Connection refused"));
+        fleet.server.restart();
+        let _peer = fleet.peer("web-1", &[]);
+        for status in [before, during] {
+            status.wait_for_log("app.conf v1: 1 of 1 machine done");
+            assert!(status.wait().success());
+        }
+    }
+
+    #[tokio::test]
+    async fn watch_names_machines_and_keeps_the_released_json_format() {
+        let fleet = Fleet::open(0, &[]);
+        let _first = fleet.peers(1).await;
+        let [text, json, fleet_json] =
+            ["watch", "watch --json", "watch --json --fleet"].map(|args| start(&fleet.url, args));
+        text.wait_for_log("1 of 1 machine online");
+        json.wait_for_log(r#""format":8"#);
+        fleet_json.wait_for_log(r#""format":9"#);
+        let _second = fleet.peer("db", &[]);
+        text.wait_for_log("machine db is online");
+        let file = fleet.upload("app.conf", b"1").await;
+        text.wait_for_logs(&["web-01 finished", "db finished", "v1: 2 of 2 machines done"]);
+        assert_eq!(text.count("machines done"), 1);
+        fleet_json.wait_for_log("machine_changed");
+        json.wait_for_log(&file.id);
+        assert_eq!(json.count("machine_changed"), 0);
+    }
 }

@@ -155,23 +155,6 @@ async fn heartbeats_report_outbox_depth() {
     reported(0).await;
 }
 
-#[tokio::test]
-async fn watch_reconnects_to_a_silent_server() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (site, tasks) = (listener.local_addr().unwrap().to_string().parse().unwrap(), Tasks::default());
-    let token = tasks.token().clone();
-    let watching = token.clone();
-    let watching = Tasks::default()
-        .spawn(async move { watch::run(&site, None, false, &mut Cursor::new(Vec::new()), &watching).await });
-    let connection = async || accept_async(listener.accept().await.unwrap().0).await.unwrap();
-    let first = timeout(TIMEOUT, connection()).await.unwrap();
-    // The first connection stays open but silent, so `watch` must time out and reconnect.
-    let _second = timeout(HEARTBEAT_TIMEOUT + TIMEOUT, connection()).await.unwrap();
-    drop(first);
-    token.cancel();
-    timeout(TIMEOUT, watching).await.unwrap().unwrap().unwrap();
-}
-
 /// Proxies one connection to the server and drops it when `done` completes.
 async fn relay(listener: &TcpListener, server: &str, done: impl Future) {
     let (mut reader, _) = timeout(TIMEOUT, listener.accept()).await.unwrap().unwrap();
@@ -251,4 +234,25 @@ async fn fleet_events_and_conditions_require_format_9() {
     }
     let page = app.get("alice", "/events?format=9&limit=1").await;
     assert!(page.headers()["link"].to_str().unwrap().contains("format=9"));
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn watch_reconnects_to_a_silent_server() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (site, tasks) = (listener.local_addr().unwrap().to_string().parse().unwrap(), Tasks::default());
+        let token = tasks.token().clone();
+        let watching = token.clone();
+        let watching = Tasks::default()
+            .spawn(async move { watch::run(&site, None, false, &mut Cursor::new(Vec::new()), &watching).await });
+        let connection = async || accept_async(listener.accept().await.unwrap().0).await.unwrap();
+        let first = timeout(TIMEOUT, connection()).await.unwrap();
+        // The first connection stays open but silent, so `watch` must time out and reconnect.
+        let _second = timeout(HEARTBEAT_TIMEOUT + TIMEOUT, connection()).await.unwrap();
+        drop(first);
+        token.cancel();
+        timeout(TIMEOUT, watching).await.unwrap().unwrap().unwrap();
+    }
 }

@@ -5,22 +5,6 @@ use grapevine_testbed::process::grapevine;
 use crate::support::app::App;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn file_is_found_by_exact_name_among_partial_matches() {
-    let app = App::start().await;
-    let meant = app.upload("alice", "plan 1&2", "x").await;
-    for number in 0..120 {
-        app.upload("alice", &format!("old plan 1&2 {number}"), "x").await;
-    }
-    let trace = |file: &str| grapevine(&["trace", file, &app.url(""), "--user", "alice"]);
-    for file in ["plan 1&2", &meant.id] {
-        let (code, stdout, stderr) = trace(file);
-        assert!(code == 0 && stdout.starts_with("plan 1&2 v1: "), "{stdout}{stderr}");
-    }
-    let (code, _, stderr) = trace("1&2");
-    assert!(code == 1 && stderr.contains("Not found") && stderr.contains("\"1&2\""), "{stderr}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn command_and_route_work_under_both_names() {
     let app = App::start().await;
     let file = app.upload("alice", "plan.txt", "x").await;
@@ -32,5 +16,25 @@ async fn command_and_route_work_under_both_names() {
         assert_eq!(response.status(), 200, "{path}");
         assert!(response.text().await.unwrap().starts_with("plan.txt v1: "), "{path}");
         assert_eq!(app.get("bob", &path).await.status(), 404, "{path}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn file_is_found_by_exact_name_among_partial_matches() {
+        let app = App::start().await;
+        let meant = app.upload("alice", "plan 1&2", "x").await;
+        for number in 0..120 {
+            app.upload("alice", &format!("old plan 1&2 {number}"), "x").await;
+        }
+        let trace = |file: &str| grapevine(&["trace", file, &app.url(""), "--user", "alice"]);
+        for file in ["plan 1&2", &meant.id] {
+            let (code, stdout, stderr) = trace(file);
+            assert!(code == 0 && stdout.starts_with("plan 1&2 v1: "), "{stdout}{stderr}");
+        }
+        let (code, _, stderr) = trace("1&2");
+        assert!(code == 1 && stderr.contains("Not found") && stderr.contains("\"1&2\""), "{stderr}");
     }
 }

@@ -67,17 +67,21 @@ async fn revalidation_keeps_the_content_security_policy() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn pages_load_under_their_policy_and_block_inline_handlers() {
-    let app = App::start().await;
-    for (path, text) in [("/signin", "API token"), ("/docs/", "/machines"), ("/ui/", "Connected")] {
-        let browser = Browser::open(&app.url(path)).await;
-        browser.wait_until(&format!("return document.body.innerText.includes('{text}')")).await;
-        let errors = browser.console_errors().await;
-        assert!(!errors.iter().any(|error| error.contains("Content Security Policy")), "{path}: {errors:?}");
-        let click = r#"document.body.insertAdjacentHTML('beforeend', '<p onclick="window.ran = true"></p>');
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pages_load_under_their_policy_and_block_inline_handlers() {
+        let app = App::start().await;
+        for (path, text) in [("/signin", "API token"), ("/docs/", "/machines"), ("/ui/", "Connected")] {
+            let browser = Browser::open(&app.url(path)).await;
+            browser.wait_until(&format!("return document.body.innerText.includes('{text}')")).await;
+            let errors = browser.console_errors().await;
+            assert!(!errors.iter().any(|error| error.contains("Content Security Policy")), "{path}: {errors:?}");
+            let click = r#"document.body.insertAdjacentHTML('beforeend', '<p onclick="window.ran = true"></p>');
             document.body.lastElementChild.click();
             return window.ran === true"#;
-        assert_eq!(browser.eval(click).await.unwrap(), false, "{path}");
+            assert_eq!(browser.eval(click).await.unwrap(), false, "{path}");
+        }
     }
 }

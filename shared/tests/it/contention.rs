@@ -116,31 +116,35 @@ impl Overlay {
     }
 }
 
-#[test]
-fn convergence_under_contention_keeps_tree_connected_and_pruned() {
-    let mut cut_off = Vec::new();
-    for seed in 0..RUNS {
-        let mut overlay = Overlay::new(seed);
-        for number in 0..BROADCASTS {
-            overlay.publish();
-            if number % BURST == 0 {
-                let turns = overlay.rng.below(PEERS * 4);
-                (0..turns).for_each(|_| _ = overlay.step());
+mod slow {
+    use super::*;
+
+    #[test]
+    fn convergence_under_contention_keeps_tree_connected_and_pruned() {
+        let mut cut_off = Vec::new();
+        for seed in 0..RUNS {
+            let mut overlay = Overlay::new(seed);
+            for number in 0..BROADCASTS {
+                overlay.publish();
+                if number % BURST == 0 {
+                    let turns = overlay.rng.below(PEERS * 4);
+                    (0..turns).for_each(|_| _ = overlay.step());
+                }
             }
-        }
-        while overlay.step() {}
-        if overlay.received.values().any(|received| *received < BROADCASTS) {
-            cut_off.push(seed);
-            continue;
-        }
-        let before = overlay.duplicates();
-        for _ in 0..BROADCASTS {
-            overlay.now = overlay.now + Duration::from_secs(1);
-            overlay.publish();
             while overlay.step() {}
+            if overlay.received.values().any(|received| *received < BROADCASTS) {
+                cut_off.push(seed);
+                continue;
+            }
+            let before = overlay.duplicates();
+            for _ in 0..BROADCASTS {
+                overlay.now = overlay.now + Duration::from_secs(1);
+                overlay.publish();
+                while overlay.step() {}
+            }
+            let again = overlay.duplicates() - before;
+            assert!(again <= PEERS * NEIGHBOURS, "seed {seed}: {again} duplicates after contention ended");
         }
-        let again = overlay.duplicates() - before;
-        assert!(again <= PEERS * NEIGHBOURS, "seed {seed}: {again} duplicates after contention ended");
+        assert!(cut_off.len() <= MAX_DISCONNECTED_RUNS, "the tree was disconnected for seeds {cut_off:?}");
     }
-    assert!(cut_off.len() <= MAX_DISCONNECTED_RUNS, "the tree was disconnected for seeds {cut_off:?}");
 }

@@ -49,30 +49,34 @@ fn check_named(test: &str, name: ScenarioName) {
     println!("{name}: the slowest run converged {longest:?} after its faults ended");
 }
 
-#[test]
-fn convergence_after_chaos() {
-    let longest = seeds(CHAOS_SEEDS).map(|seed| check("after_chaos", Scenario::chaos(seed)).0).max();
-    println!("chaos: the slowest run converged {longest:?} after its faults ended");
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn convergence_after_churn() {
-    check_named("after_churn", ScenarioName::Churn);
-}
+    #[test]
+    fn convergence_after_chaos() {
+        let longest = seeds(CHAOS_SEEDS).map(|seed| check("after_chaos", Scenario::chaos(seed)).0).max();
+        println!("chaos: the slowest run converged {longest:?} after its faults ended");
+    }
 
-#[test]
-fn convergence_after_a_partition() {
-    check_named("after_a_partition", ScenarioName::Partition);
-}
+    #[test]
+    fn convergence_after_churn() {
+        check_named("after_churn", ScenarioName::Churn);
+    }
 
-#[test]
-fn convergence_after_losses() {
-    check_named("after_losses", ScenarioName::Loss);
-}
+    #[test]
+    fn convergence_after_a_partition() {
+        check_named("after_a_partition", ScenarioName::Partition);
+    }
 
-#[test]
-fn convergence_after_deaths() {
-    for percent in [30, 50, 80] {
-        check_named("after_deaths", ScenarioName::Kill(percent));
+    #[test]
+    fn convergence_after_losses() {
+        check_named("after_losses", ScenarioName::Loss);
+    }
+
+    #[test]
+    fn convergence_after_deaths() {
+        for percent in [30, 50, 80] {
+            check_named("after_deaths", ScenarioName::Kill(percent));
+        }
     }
 }

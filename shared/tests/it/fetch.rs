@@ -99,11 +99,6 @@ fn chaos(seed: u64) {
     assert!(is_whole, "seed {seed}: {states:?} after {:?}", net.now);
 }
 
-#[test]
-fn fetch_completes_with_one_honest_source() {
-    check("with_one_honest_source", chaos);
-}
-
 /// Checks that when the only source disappears or discards the blob, all downloaders either finish or report
 /// `NoSource`.
 fn origin_loss(seed: u64) {
@@ -127,11 +122,6 @@ fn origin_loss(seed: u64) {
         assert!(matches!(state, Some(State::NoSource(_))), "seed {seed}: {state:?}");
         assert!(net.nodes[node].seeks >= 4, "seed {seed}: source discovery stopped");
     }
-}
-
-#[test]
-fn fetch_reports_no_source_after_origin_loss() {
-    check("after_origin_loss", origin_loss);
 }
 
 /// Replaces versions mid-download and checks that the last one arrives without refetching shared chunks.
@@ -164,31 +154,6 @@ fn versions(seed: u64) {
         let got = net.nodes[node].received;
         // Allow for data already in flight when a request was cancelled.
         assert!(got <= ever + (12 << 20), "seed {seed}: {got} of {ever}");
-    }
-}
-
-#[test]
-fn fetch_reuses_chunks_across_versions() {
-    check("across_versions", versions);
-}
-
-#[test]
-fn origin_uploads_about_one_copy() {
-    for (seed, chunks, limit) in [(1, 1000, 150), (2, 8000, 125), (3, 200, 150)] {
-        let mut net = Net::new(seed, 9, UPLOAD_RATE, LATENCY);
-        let name = net.publish(0, Content::random(seed, chunks));
-        net.make_store(0);
-        net.connect_all();
-        (1..9).for_each(|node| net.want(node, name));
-        assert!(net.run_until(Duration::from_mins(5), |net| all_done(net, 1..9, name)));
-        let size = net.contents[&name].size_bytes;
-        let (copies, ideal) = (percent(net.nodes[0].sent, size), Duration::from_micros(size * 1_000_000 / UPLOAD_RATE));
-        println!("{chunks} chunks: {copies} % of it sent by the source, {:?} (sent once: {ideal:?})", net.now);
-        assert!(copies <= limit, "{copies} %");
-        assert!(net.now - Instant::START < ideal * 2, "{:?}", net.now);
-        for node in 1..9 {
-            assert!(percent(net.nodes[node].received, size) <= 101);
-        }
     }
 }
 
@@ -402,4 +367,44 @@ fn no_source_reasons_are_distinguished() {
     net.connect(1, 0);
     net.run_until(Duration::from_secs(5), |_| false);
     assert_eq!(net.state(1, name), Some(&State::NoSource(NoSourceReason::GivenUp)));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn fetch_completes_with_one_honest_source() {
+        check("with_one_honest_source", chaos);
+    }
+
+    #[test]
+    fn fetch_reports_no_source_after_origin_loss() {
+        check("after_origin_loss", origin_loss);
+    }
+
+    #[test]
+    fn fetch_reuses_chunks_across_versions() {
+        check("across_versions", versions);
+    }
+
+    #[test]
+    fn origin_uploads_about_one_copy() {
+        for (seed, chunks, limit) in [(1, 1000, 150), (2, 8000, 125), (3, 200, 150)] {
+            let mut net = Net::new(seed, 9, UPLOAD_RATE, LATENCY);
+            let name = net.publish(0, Content::random(seed, chunks));
+            net.make_store(0);
+            net.connect_all();
+            (1..9).for_each(|node| net.want(node, name));
+            assert!(net.run_until(Duration::from_mins(5), |net| all_done(net, 1..9, name)));
+            let size = net.contents[&name].size_bytes;
+            let (copies, ideal) =
+                (percent(net.nodes[0].sent, size), Duration::from_micros(size * 1_000_000 / UPLOAD_RATE));
+            println!("{chunks} chunks: {copies} % of it sent by the source, {:?} (sent once: {ideal:?})", net.now);
+            assert!(copies <= limit, "{copies} %");
+            assert!(net.now - Instant::START < ideal * 2, "{:?}", net.now);
+            for node in 1..9 {
+                assert!(percent(net.nodes[node].received, size) <= 101);
+            }
+        }
+    }
 }

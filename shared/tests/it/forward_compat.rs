@@ -320,9 +320,13 @@ fn check(seed: u64) {
     assert!(overlay.grafts <= MAX_GRAFTS, "{} grafts for unknown broadcasts; {replay}", overlay.grafts);
 }
 
-#[test]
-fn newer_peers_interoperate_without_loss() {
-    for seed in seeds(SEEDS) {
-        check(seed);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn newer_peers_interoperate_without_loss() {
+        for seed in seeds(SEEDS) {
+            check(seed);
+        }
     }
 }

@@ -98,12 +98,16 @@ mod tests {
         }))
     }
 
-    #[test]
-    fn unfinished_machines_are_escaped_and_limited() {
-        let mut machines = vec![("<b>", RolloutState::Failed, None); 7];
-        machines.extend([("a", RolloutState::Done, Some(5)), ("b", RolloutState::Skipped, None)]);
-        let html = html(&machines);
-        assert_eq!(html.matches("&lt;b&gt;").count(), MAX_UNFINISHED);
-        assert!(html.contains("and 2 more") && html.contains("at most 3 hops"), "{html}");
+    mod slow {
+        use super::*;
+
+        #[test]
+        fn unfinished_machines_are_escaped_and_limited() {
+            let mut machines = vec![("<b>", RolloutState::Failed, None); 7];
+            machines.extend([("a", RolloutState::Done, Some(5)), ("b", RolloutState::Skipped, None)]);
+            let html = html(&machines);
+            assert_eq!(html.matches("&lt;b&gt;").count(), MAX_UNFINISHED);
+            assert!(html.contains("and 2 more") && html.contains("at most 3 hops"), "{html}");
+        }
     }
 }

@@ -127,25 +127,6 @@ fn drain_refuses_only_new_connections_from_other_hosts() {
 }
 
 #[test]
-fn delay_holds_new_connections_except_those_of_health_checks() {
-    let Some(network) = Network::enter() else { return };
-    let mut open = ADDRESSES.map(|host| network.accept(network.dial(host)));
-    execute(DELAY, "ExecStart");
-    for host in ["127.0.0.1", "::1"] {
-        network.accept(dial_locally(host)).assert_works();
-    }
-    open.iter_mut().for_each(Connection::assert_works);
-    network.assert_other_port_is_open();
-
-    let clients = [network.dial(ADDRESSES[0]), network.dial(ADDRESSES[1]), dial_locally("127.0.0.2")];
-    wait_for("three held connections", || held_connections(&network.balancer.pid()) + held_connections("self") == 3);
-    execute(DELAY, "ExecStopPost");
-    // They arrive in any order, so no client may end before all are checked.
-    let mut released = clients.map(|client| network.accept(client));
-    released.iter_mut().for_each(Connection::assert_works);
-}
-
-#[test]
 fn commands_can_be_repeated_and_a_stop_leaves_only_the_rules_of_others() {
     let Some(_balancer) = private_network() else { return };
     configure("nft add table inet firewall");
@@ -159,5 +140,30 @@ fn commands_can_be_repeated_and_a_stop_leaves_only_the_rules_of_others() {
             execute(unit, key);
             assert_eq!(&rules(), if key == "ExecStopPost" { &before } else { &drained }, "{key}");
         }
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn delay_holds_new_connections_except_those_of_health_checks() {
+        let Some(network) = Network::enter() else { return };
+        let mut open = ADDRESSES.map(|host| network.accept(network.dial(host)));
+        execute(DELAY, "ExecStart");
+        for host in ["127.0.0.1", "::1"] {
+            network.accept(dial_locally(host)).assert_works();
+        }
+        open.iter_mut().for_each(Connection::assert_works);
+        network.assert_other_port_is_open();
+
+        let clients = [network.dial(ADDRESSES[0]), network.dial(ADDRESSES[1]), dial_locally("127.0.0.2")];
+        wait_for("three held connections", || {
+            held_connections(&network.balancer.pid()) + held_connections("self") == 3
+        });
+        execute(DELAY, "ExecStopPost");
+        // They arrive in any order, so no client may end before all are checked.
+        let mut released = clients.map(|client| network.accept(client));
+        released.iter_mut().for_each(Connection::assert_works);
     }
 }

@@ -108,61 +108,65 @@ async fn check_directory(mut site: Site) {
     assert!(report.contains("has 1 file modified or deleted locally (logo)"), "{report}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_files_that_differ_get_newer() {
-    let fleet = Fleet::open(0, &[]);
-    check_directory(Site::start(&fleet, "/templates/page", false).await).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_hard_linked_files_that_differ_get_newer() {
-    let fleet = Fleet::open(0, &[]);
-    let mut site = Site::start(&fleet, "/templates/page", true).await;
-    // From this size, the file is also linked to the peer's blob.
-    site.padding = random_bytes(1, 8 << 20);
-    check_directory(site).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn single_file_always_gets_newer() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::start(&fleet, "", false).await;
-    site.push_roll_back_and_revert();
-    site.assert_push_repairs_nothing();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unchanged_file_gets_newer_than_the_edit_of_a_drain() {
-    const DRAIN: &str =
-        r#"cd "$0" && if [ -e live/page ]; then printf off >live/page && touch -r live/page edited; fi"#;
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::start_with(&fleet, "/page", |deployment, root| {
-        deployment.with("drain", ["sh", "-c", DRAIN, root]).shell("undrain", "true")
-    })
-    .await;
-    site.push("one", 0);
-
-    site.workspace.write("code/logo", "logo");
-    site.push("one", 0);
-    site.assert_newer("one", site.time("edited").unwrap());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn hard_link_from_the_spare_gets_newer_than_a_replaced_live_file() {
-    let fleet = Fleet::open(0, &[]);
-    let site = Site::start(&fleet, "/page", true).await;
-    // A smaller tree has no spare.
-    for number in 0..1_000 {
-        site.workspace.write(&format!("code/assets/{number}"), "asset");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_the_files_that_differ_get_newer() {
+        let fleet = Fleet::open(0, &[]);
+        check_directory(Site::start(&fleet, "/templates/page", false).await).await;
     }
-    site.push("one", 0);
-    let spare = site.workspace.path("live").canonicalize().unwrap().with_extension("next");
-    eventually("the spare has the page", async || spare.join("page").exists()).await;
 
-    site.workspace.write("edit", "off");
-    fs::rename(site.workspace.path("edit"), site.workspace.path("live/page")).unwrap();
-    let edited = site.time("live/page").unwrap();
-    site.workspace.write("code/logo", "logo");
-    site.push("one", 0);
-    site.assert_newer("one", edited);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_the_hard_linked_files_that_differ_get_newer() {
+        let fleet = Fleet::open(0, &[]);
+        let mut site = Site::start(&fleet, "/templates/page", true).await;
+        // From this size, the file is also linked to the peer's blob.
+        site.padding = random_bytes(1, 8 << 20);
+        check_directory(site).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn single_file_always_gets_newer() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::start(&fleet, "", false).await;
+        site.push_roll_back_and_revert();
+        site.assert_push_repairs_nothing();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unchanged_file_gets_newer_than_the_edit_of_a_drain() {
+        const DRAIN: &str =
+            r#"cd "$0" && if [ -e live/page ]; then printf off >live/page && touch -r live/page edited; fi"#;
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::start_with(&fleet, "/page", |deployment, root| {
+            deployment.with("drain", ["sh", "-c", DRAIN, root]).shell("undrain", "true")
+        })
+        .await;
+        site.push("one", 0);
+
+        site.workspace.write("code/logo", "logo");
+        site.push("one", 0);
+        site.assert_newer("one", site.time("edited").unwrap());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hard_link_from_the_spare_gets_newer_than_a_replaced_live_file() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::start(&fleet, "/page", true).await;
+        // A smaller tree has no spare.
+        for number in 0..1_000 {
+            site.workspace.write(&format!("code/assets/{number}"), "asset");
+        }
+        site.push("one", 0);
+        let spare = site.workspace.path("live").canonicalize().unwrap().with_extension("next");
+        eventually("the spare has the page", async || spare.join("page").exists()).await;
+
+        site.workspace.write("edit", "off");
+        fs::rename(site.workspace.path("edit"), site.workspace.path("live/page")).unwrap();
+        let edited = site.time("live/page").unwrap();
+        site.workspace.write("code/logo", "logo");
+        site.push("one", 0);
+        site.assert_newer("one", edited);
+    }
 }

@@ -45,33 +45,37 @@ async fn assert_release_is_kept_until_exit(workspace: &Workspace, process: Proce
     eventually("the release of the ended process is pruned", async || !first.exists()).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn release_is_kept_while_it_is_a_working_directory() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let _machine = start_machine(&fleet, &workspace).await;
-    assert_release_is_kept_until_exit(&workspace, work_in_live_release(&workspace)).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn release_is_kept_while_its_executable_runs() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    fs::create_dir_all(workspace.path("code/bin")).unwrap();
-    fs::copy(program("sleep"), workspace.path("code/bin/sleep")).unwrap();
-    let _machine = start_machine(&fleet, &workspace).await;
-    let process = Process::start_via(Command::new(workspace.path("live/bin/sleep")), &["600"]);
-    assert_release_is_kept_until_exit(&workspace, process).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn release_is_kept_while_it_is_a_working_directory() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let _machine = start_machine(&fleet, &workspace).await;
+        assert_release_is_kept_until_exit(&workspace, work_in_live_release(&workspace)).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn push_and_status_warn_about_a_process_that_outlasts_the_soak() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let _machine = start_machine(&fleet, &workspace).await;
-    workspace.run("policy code --stages 1 --soak 1s");
-    let _process = work_in_live_release(&workspace);
-    for report in [push(&workspace, "two", 0), printed(workspace.expect(0, "status code"))] {
-        assert!(report.contains(WARNING), "{report}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn release_is_kept_while_its_executable_runs() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        fs::create_dir_all(workspace.path("code/bin")).unwrap();
+        fs::copy(program("sleep"), workspace.path("code/bin/sleep")).unwrap();
+        let _machine = start_machine(&fleet, &workspace).await;
+        let process = Process::start_via(Command::new(workspace.path("live/bin/sleep")), &["600"]);
+        assert_release_is_kept_until_exit(&workspace, process).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn push_and_status_warn_about_a_process_that_outlasts_the_soak() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let _machine = start_machine(&fleet, &workspace).await;
+        workspace.run("policy code --stages 1 --soak 1s");
+        let _process = work_in_live_release(&workspace);
+        for report in [push(&workspace, "two", 0), printed(workspace.expect(0, "status code"))] {
+            assert!(report.contains(WARNING), "{report}");
+        }
     }
 }

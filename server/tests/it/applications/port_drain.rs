@@ -49,101 +49,105 @@ async fn port_is_closed_only_around_a_restart_or_a_removal() {
     assert_eq!(shop.take_changes(), [close.as_str(), "stop shop", open.as_str()]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn drained_machine_closes_its_port_again_after_a_reboot() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let drain = drain_unit(port);
-    let mut shop = Shop::start(&fleet, &keys(port)).await;
-    shop.workspace.run("machines drain web-1 --wait 1m");
-    shop.machine.stop();
-    assert!(shop.is_active(&drain));
+mod slow {
+    use super::*;
 
-    shop.systemctl("stop", &drain);
-    shop.systemctl("restart", "shop");
-    shop.machine.restart();
-    shop.wait_until_active(&drain).await;
-    shop.workspace.run("machines undrain web-1");
-    shop.wait_until_stopped(&drain).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn drained_machine_closes_its_port_again_after_a_reboot() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let drain = drain_unit(port);
+        let mut shop = Shop::start(&fleet, &keys(port)).await;
+        shop.workspace.run("machines drain web-1 --wait 1m");
+        shop.machine.stop();
+        assert!(shop.is_active(&drain));
 
-#[tokio::test(flavor = "multi_thread")]
-async fn service_that_a_release_has_broken_closes_its_port_again_after_a_reboot() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let drain = drain_unit(port);
-    let service = fragile_keys(&format!("port = {port}"));
-    let mut shop = Shop::start(&fleet, &service).await;
-    push(&shop.workspace, "migration", 1);
-    shop.machine.stop();
-    assert!(shop.is_active(&drain));
+        shop.systemctl("stop", &drain);
+        shop.systemctl("restart", "shop");
+        shop.machine.restart();
+        shop.wait_until_active(&drain).await;
+        shop.workspace.run("machines undrain web-1");
+        shop.wait_until_stopped(&drain).await;
+    }
 
-    shop.systemctl("stop", &drain);
-    shop.machine.restart();
-    shop.wait_until_active(&drain).await;
-    fs::remove_file(shop.workspace.path("sick")).unwrap();
-    shop.wait_until_stopped(&drain).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn service_that_a_release_has_broken_closes_its_port_again_after_a_reboot() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let drain = drain_unit(port);
+        let service = fragile_keys(&format!("port = {port}"));
+        let mut shop = Shop::start(&fleet, &service).await;
+        push(&shop.workspace, "migration", 1);
+        shop.machine.stop();
+        assert!(shop.is_active(&drain));
 
-#[tokio::test(flavor = "multi_thread")]
-async fn port_that_changes_during_a_drain_does_not_stay_closed() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [former, port] = free_ports();
-    let shop = Shop::start(&fleet, &keys(former)).await;
-    shop.workspace.run("machines drain web-1 --wait 1m");
-    assert!(shop.is_active(&drain_unit(former)));
-    shop.define(&keys(port));
-    shop.workspace.run("machines undrain web-1 --wait 1m");
-    shop.wait_until_stopped(&drain_unit(former)).await;
+        shop.systemctl("stop", &drain);
+        shop.machine.restart();
+        shop.wait_until_active(&drain).await;
+        fs::remove_file(shop.workspace.path("sick")).unwrap();
+        shop.wait_until_stopped(&drain).await;
+    }
 
-    shop.take_changes();
-    push(&shop.workspace, "two", 0);
-    assert!(shop.take_changes().contains(&format!("reload-or-restart {}", drain_unit(port))));
-    assert!(!shop.is_active(&drain_unit(former)) && !shop.is_active(&drain_unit(port)));
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn port_that_changes_during_a_drain_does_not_stay_closed() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [former, port] = free_ports();
+        let shop = Shop::start(&fleet, &keys(former)).await;
+        shop.workspace.run("machines drain web-1 --wait 1m");
+        assert!(shop.is_active(&drain_unit(former)));
+        shop.define(&keys(port));
+        shop.workspace.run("machines undrain web-1 --wait 1m");
+        shop.wait_until_stopped(&drain_unit(former)).await;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn delay_waits_for_the_connection_of_a_local_proxy_and_warns_if_it_stays_open() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let service = format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port}, delay = true }}");
-    let shop = Shop::start(&fleet, &service).await;
-    let _exempt = connect("127.0.0.1", port);
-    let request = connect("127.0.0.2", port);
-    shop.workspace.write("code/page", "two");
-    shop.workspace.run("push code");
-    shop.wait_until_active(&format!("grapevine-delay@{port}")).await;
-    // Gives a peer that does not wait the time to show it.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!(shop.workspace.read("live/page"), "one");
-    drop(request);
-    let report = printed(shop.workspace.expect(0, "status code --wait 1m"));
-    assert!(!report.contains("keep-alive"), "{report}");
+        shop.take_changes();
+        push(&shop.workspace, "two", 0);
+        assert!(shop.take_changes().contains(&format!("reload-or-restart {}", drain_unit(port))));
+        assert!(!shop.is_active(&drain_unit(former)) && !shop.is_active(&drain_unit(port)));
+    }
 
-    shop.define(&format!("{service}\ntimeout = '3s'"));
-    let _idle = connect("127.0.0.2", port);
-    let report = push(&shop.workspace, "three", 0);
-    assert!(report.contains("keep-alive"), "{report}");
-    assert_eq!(shop.workspace.read("live/page"), "three");
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn delay_waits_for_the_connection_of_a_local_proxy_and_warns_if_it_stays_open() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let service = format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port}, delay = true }}");
+        let shop = Shop::start(&fleet, &service).await;
+        let _exempt = connect("127.0.0.1", port);
+        let request = connect("127.0.0.2", port);
+        shop.workspace.write("code/page", "two");
+        shop.workspace.run("push code");
+        shop.wait_until_active(&format!("grapevine-delay@{port}")).await;
+        // Gives a peer that does not wait the time to show it.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(shop.workspace.read("live/page"), "one");
+        drop(request);
+        let report = printed(shop.workspace.expect(0, "status code --wait 1m"));
+        assert!(!report.contains("keep-alive"), "{report}");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn single_machine_whose_check_keeps_failing_stops_delaying_its_clients() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let shop = Shop::start(&fleet, &fragile_keys(&format!("port = {port}, delay = true"))).await;
-    push(&shop.workspace, "migration", 1);
-    shop.wait_until_stopped(&format!("grapevine-delay@{port}")).await;
-    shop.workspace.expect(1, "status code");
-}
+        shop.define(&format!("{service}\ntimeout = '3s'"));
+        let _idle = connect("127.0.0.2", port);
+        let report = push(&shop.workspace, "three", 0);
+        assert!(report.contains("keep-alive"), "{report}");
+        assert_eq!(shop.workspace.read("live/page"), "three");
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn push_warns_while_nothing_listens_on_the_drained_port() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let shop = Shop::start(&fleet, &keys(port)).await;
-    assert!(push(&shop.workspace, "two", 0).contains("nothing listens"));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn single_machine_whose_check_keeps_failing_stops_delaying_its_clients() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let shop = Shop::start(&fleet, &fragile_keys(&format!("port = {port}, delay = true"))).await;
+        push(&shop.workspace, "migration", 1);
+        shop.wait_until_stopped(&format!("grapevine-delay@{port}")).await;
+        shop.workspace.expect(1, "status code");
+    }
 
-    let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
-    assert!(!push(&shop.workspace, "three", 0).contains("nothing listens"));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn push_warns_while_nothing_listens_on_the_drained_port() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let shop = Shop::start(&fleet, &keys(port)).await;
+        assert!(push(&shop.workspace, "two", 0).contains("nothing listens"));
+
+        let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+        assert!(!push(&shop.workspace, "three", 0).contains("nothing listens"));
+    }
 }

@@ -13,38 +13,6 @@ use crate::support::rerun::rerun_current_test;
 use crate::support::unshare::unshare;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn crash_of_any_unit_fails_the_push_at_once_with_the_error_from_the_journal() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::start(&fleet, "unit = ['shop', 'worker.service']\ntimeout = '1h'").await;
-    for unit in ["shop.service", "worker.service"] {
-        let report = push(&shop.workspace, &format!("crash {unit}"), 1);
-        assert!(report.contains(&format!("health: {unit} has crashed: {CAUSE}")), "{report}");
-        shop.workspace.run("status code --version 1 --wait 1m");
-        assert_eq!(shop.workspace.read("live/page"), "one");
-        assert_eq!(shop.take_changes(), ["restart shop", "restart worker"].repeat(2));
-    }
-    shop.machine.process().wait_for_log("Traceback (most recent call last):");
-    push(&shop.workspace, "two", 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn candidate_that_restarts_within_its_soak_is_not_promoted() {
-    let fleet = Fleet::cluster(0, &[]);
-    // `ready` runs once the unit has passed its first check.
-    let keys = "unit = 'shop'\nready = ['/bin/cp', 'page', '../../ready']\ntimeout = '1h'";
-    let shop = Shop::start(&fleet, keys).await;
-    shop.workspace.run("policy code --soak 1h");
-    shop.workspace.write("code/page", "two");
-    shop.workspace.run("push code");
-    wait_for_content(&shop.workspace.path("ready"), "two").await;
-
-    shop.systemctl("crash-and-restart", "shop");
-    let report = printed(shop.workspace.expect(1, "status code --wait 1m"));
-    assert!(report.contains(&format!("shop.service has crashed: {CAUSE}")) && report.contains("aborted"), "{report}");
-    wait_for_content(&shop.workspace.path("live/page"), "one").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn worker_with_only_a_unit_is_staged() {
     let fleet = Fleet::cluster(0, &[]);
     let shop = Shop::start(&fleet, "unit = 'worker'").await;
@@ -53,40 +21,6 @@ async fn worker_with_only_a_unit_is_staged() {
     assert!(report.contains("aborted"), "{report}");
     shop.workspace.run("pull code latest");
     assert_eq!(shop.workspace.read("latest/page"), "one");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn disabled_unit_gives_a_warning_and_a_stopped_one_is_unhealthy() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::start(&fleet, "unit = 'shop'").await;
-    shop.workspace.write("systemd/disabled-shop.service", "");
-    let report = push(&shop.workspace, "two", 0);
-    assert!(report.contains("systemctl enable"), "{report}");
-
-    shop.systemctl("stop", "shop");
-    wait_for_output(&shop.workspace, "status code", "shop.service is inactive").await;
-    shop.systemctl("restart", "shop");
-    shop.machine.process().wait_for_log("is healthy again");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn explicit_reload_overrides_the_restart_and_the_release_of_the_invocation_is_kept() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::start(&fleet, "unit = 'shop'").await;
-    let first = live_release(&shop.workspace);
-    shop.define("unit = 'shop'\nreload = ['/bin/cp', 'page', '../../reloaded']");
-    push(&shop.workspace, "two", 0);
-    let second = live_release(&shop.workspace);
-    push(&shop.workspace, "three", 0);
-    push(&shop.workspace, "four", 0);
-    assert_eq!(shop.workspace.read("reloaded"), "four");
-    assert_eq!(shop.take_changes(), [""; 0]);
-    eventually("the unused release is pruned", async || !second.exists()).await;
-    assert_eq!(fs::read(first.join("page")).unwrap(), b"one");
-
-    shop.define("unit = 'shop'");
-    push(&shop.workspace, "five", 0);
-    eventually("the release of the ended invocation is pruned", async || !first.exists()).await;
 }
 
 /// Asserts that a push fails with `remedy` and changes nothing while the file `fault` exists.
@@ -101,37 +35,110 @@ fn assert_fails_before_the_drain(shop: &Shop, fault: &str, remedy: &str) {
     fs::remove_file(shop.workspace.path(&file)).unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn missing_unit_or_systemd_fails_with_its_remedy_before_the_drain() {
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let shop = Shop::start(
-        &fleet,
-        &format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}\ntimeout = '1h'"),
-    )
-    .await;
-    assert_fails_before_the_drain(&shop, "missing-shop.service", "shop.service does not exist; install it");
-    assert_fails_before_the_drain(&shop, &format!("missing-grapevine-drain@{port}.service"), "with install.sh");
-    assert_fails_before_the_drain(&shop, "not-booted", "use commands for `reload` and `drain`");
-    push(&shop.workspace, "two", 0);
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn missing_permission_fails_with_its_remedy_before_the_drain() {
-    // A root peer needs no permission.
-    if geteuid().is_root() {
-        rerun_current_test(unshare(&["--map-user=1000", "--map-group=1000"]).arg(env::current_exe().unwrap()));
-        return;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn crash_of_any_unit_fails_the_push_at_once_with_the_error_from_the_journal() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, "unit = ['shop', 'worker.service']\ntimeout = '1h'").await;
+        for unit in ["shop.service", "worker.service"] {
+            let report = push(&shop.workspace, &format!("crash {unit}"), 1);
+            assert!(report.contains(&format!("health: {unit} has crashed: {CAUSE}")), "{report}");
+            shop.workspace.run("status code --version 1 --wait 1m");
+            assert_eq!(shop.workspace.read("live/page"), "one");
+            assert_eq!(shop.take_changes(), ["restart shop", "restart worker"].repeat(2));
+        }
+        shop.machine.process().wait_for_log("Traceback (most recent call last):");
+        push(&shop.workspace, "two", 0);
     }
-    let fleet = Fleet::cluster(0, &[]);
-    let [port] = free_ports();
-    let shop = Shop::start(
-        &fleet,
-        &format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}\ntimeout = '1h'"),
-    )
-    .await;
-    assert_fails_before_the_drain(&shop, "denied-shop.service", "install.sh --allow-unit shop");
-    let remedy = format!("install.sh --allow-port {port}");
-    assert_fails_before_the_drain(&shop, &format!("denied-grapevine-drain@{port}.service"), &remedy);
-    push(&shop.workspace, "two", 0);
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn candidate_that_restarts_within_its_soak_is_not_promoted() {
+        let fleet = Fleet::cluster(0, &[]);
+        // `ready` runs once the unit has passed its first check.
+        let keys = "unit = 'shop'\nready = ['/bin/cp', 'page', '../../ready']\ntimeout = '1h'";
+        let shop = Shop::start(&fleet, keys).await;
+        shop.workspace.run("policy code --soak 1h");
+        shop.workspace.write("code/page", "two");
+        shop.workspace.run("push code");
+        wait_for_content(&shop.workspace.path("ready"), "two").await;
+
+        shop.systemctl("crash-and-restart", "shop");
+        let report = printed(shop.workspace.expect(1, "status code --wait 1m"));
+        assert!(
+            report.contains(&format!("shop.service has crashed: {CAUSE}")) && report.contains("aborted"),
+            "{report}"
+        );
+        wait_for_content(&shop.workspace.path("live/page"), "one").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn disabled_unit_gives_a_warning_and_a_stopped_one_is_unhealthy() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, "unit = 'shop'").await;
+        shop.workspace.write("systemd/disabled-shop.service", "");
+        let report = push(&shop.workspace, "two", 0);
+        assert!(report.contains("systemctl enable"), "{report}");
+
+        shop.systemctl("stop", "shop");
+        wait_for_output(&shop.workspace, "status code", "shop.service is inactive").await;
+        shop.systemctl("restart", "shop");
+        shop.machine.process().wait_for_log("is healthy again");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn explicit_reload_overrides_the_restart_and_the_release_of_the_invocation_is_kept() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, "unit = 'shop'").await;
+        let first = live_release(&shop.workspace);
+        shop.define("unit = 'shop'\nreload = ['/bin/cp', 'page', '../../reloaded']");
+        push(&shop.workspace, "two", 0);
+        let second = live_release(&shop.workspace);
+        push(&shop.workspace, "three", 0);
+        push(&shop.workspace, "four", 0);
+        assert_eq!(shop.workspace.read("reloaded"), "four");
+        assert_eq!(shop.take_changes(), [""; 0]);
+        eventually("the unused release is pruned", async || !second.exists()).await;
+        assert_eq!(fs::read(first.join("page")).unwrap(), b"one");
+
+        shop.define("unit = 'shop'");
+        push(&shop.workspace, "five", 0);
+        eventually("the release of the ended invocation is pruned", async || !first.exists()).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn missing_unit_or_systemd_fails_with_its_remedy_before_the_drain() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let shop = Shop::start(
+            &fleet,
+            &format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}\ntimeout = '1h'"),
+        )
+        .await;
+        assert_fails_before_the_drain(&shop, "missing-shop.service", "shop.service does not exist; install it");
+        assert_fails_before_the_drain(&shop, &format!("missing-grapevine-drain@{port}.service"), "with install.sh");
+        assert_fails_before_the_drain(&shop, "not-booted", "use commands for `reload` and `drain`");
+        push(&shop.workspace, "two", 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn missing_permission_fails_with_its_remedy_before_the_drain() {
+        // A root peer needs no permission.
+        if geteuid().is_root() {
+            rerun_current_test(unshare(&["--map-user=1000", "--map-group=1000"]).arg(env::current_exe().unwrap()));
+            return;
+        }
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let shop = Shop::start(
+            &fleet,
+            &format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}\ntimeout = '1h'"),
+        )
+        .await;
+        assert_fails_before_the_drain(&shop, "denied-shop.service", "install.sh --allow-unit shop");
+        let remedy = format!("install.sh --allow-port {port}");
+        assert_fails_before_the_drain(&shop, &format!("denied-grapevine-drain@{port}.service"), &remedy);
+        push(&shop.workspace, "two", 0);
+    }
 }

@@ -106,42 +106,46 @@ async fn table_sends_its_headers_and_can_accept_a_self_signed_certificate() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failure_names_the_key_to_set_but_no_header_value() {
-    let mut fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let plain = serve(respond);
-    let tls = serve_self_signed();
-    let health = |url: &str| format!("health = {{ url = '{url}', headers = {{ X-Api-Key = '{TOKEN}' }} }}");
-    let cases = [
-        ("host", format!("http://{plain}/host"), "400 Bad Request", "headers"),
-        ("token", format!("http://{plain}/token"), "401 Unauthorized", "headers"),
-        ("secure", format!("http://{plain}/secure"), "301 Moved Permanently", "headers"),
-        ("tls", format!("https://{tls}/"), "certificate", "verify = false"),
-    ];
-    let names: Vec<_> = cases.iter().map(|(name, url, ..)| (*name, health(url))).collect();
-    let mut machine = deploy(&fleet, &workspace, "1s", &names).await;
-    let mut outputs = Vec::new();
-    for (name, _, cause, remedy) in cases {
-        let report = wait_for_output(&workspace, &format!("status {name}"), cause).await;
-        assert!(report.contains(remedy), "{report}");
-        outputs.push(report);
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn failure_names_the_key_to_set_but_no_header_value() {
+        let mut fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let plain = serve(respond);
+        let tls = serve_self_signed();
+        let health = |url: &str| format!("health = {{ url = '{url}', headers = {{ X-Api-Key = '{TOKEN}' }} }}");
+        let cases = [
+            ("host", format!("http://{plain}/host"), "400 Bad Request", "headers"),
+            ("token", format!("http://{plain}/token"), "401 Unauthorized", "headers"),
+            ("secure", format!("http://{plain}/secure"), "301 Moved Permanently", "headers"),
+            ("tls", format!("https://{tls}/"), "certificate", "verify = false"),
+        ];
+        let names: Vec<_> = cases.iter().map(|(name, url, ..)| (*name, health(url))).collect();
+        let mut machine = deploy(&fleet, &workspace, "1s", &names).await;
+        let mut outputs = Vec::new();
+        for (name, _, cause, remedy) in cases {
+            let report = wait_for_output(&workspace, &format!("status {name}"), cause).await;
+            assert!(report.contains(remedy), "{report}");
+            outputs.push(report);
+        }
+
+        outputs.extend(["status --json", "machines --json"].map(|args| output(&workspace, args)));
+        outputs.extend(machine.stop());
+        outputs.extend(fleet.server.stop());
+        assert_eq!(outputs.iter().find(|text| text.contains(TOKEN)), None);
     }
 
-    outputs.extend(["status --json", "machines --json"].map(|args| output(&workspace, args)));
-    outputs.extend(machine.stop());
-    outputs.extend(fleet.server.stop());
-    assert_eq!(outputs.iter().find(|text| text.contains(TOKEN)), None);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn body_that_breaks_off_or_stalls_fails_but_an_endless_one_passes() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let address = serve(respond);
-    let names = ["broken", "stalled", "endless"].map(|name| (name, format!("health = 'http://{address}/{name}'")));
-    let _machine = deploy(&fleet, &workspace, "2s", &names).await;
-    wait_for_output(&workspace, "status broken", "/broken broke off").await;
-    wait_for_output(&workspace, "status stalled", "/stalled did not finish its response").await;
-    wait_for_output(&workspace, "status endless", "1 of 1 machine done").await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn body_that_breaks_off_or_stalls_fails_but_an_endless_one_passes() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let address = serve(respond);
+        let names = ["broken", "stalled", "endless"].map(|name| (name, format!("health = 'http://{address}/{name}'")));
+        let _machine = deploy(&fleet, &workspace, "2s", &names).await;
+        wait_for_output(&workspace, "status broken", "/broken broke off").await;
+        wait_for_output(&workspace, "status stalled", "/stalled did not finish its response").await;
+        wait_for_output(&workspace, "status endless", "1 of 1 machine done").await;
+    }
 }

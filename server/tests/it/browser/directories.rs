@@ -71,170 +71,176 @@ pub(crate) async fn check_appearance(browser: &Browser, name: &str) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn dropped_folder_is_deployed_listed_and_rolled_back() {
-    let (fleet, target) = (Fleet::cluster(0, &["--keep-versions", "2"]), tempfile::tempdir().unwrap());
-    let live = target.path().join("live");
-    let _peer = fleet.peer("web-01", &["--deploy", &format!("alice/site={}", live.display())]);
-    let long = format!("a/{}.txt", "é".repeat(80));
-    let (_dir, site) = folder("site", &[("index.html", "one"), (".env", ""), ("a.txt", "a"), (&long, "long")]);
-    fs::create_dir(site.join("empty")).unwrap();
-    // More than one batch of `readEntries`, and more than one page of the listing.
-    (0..120).for_each(|number| write(&site.join(format!("many/{number:03}")), &number.to_string()));
+mod slow {
+    use super::*;
 
-    fleet.wait_for_machine("web-01", MachineState::Online).await;
-    let browser = open(&fleet, "live").await;
-    super::keep_finished_uploads(&browser).await;
-    drop_paths(&browser, &[&site]).await;
-    browser.wait_for_text("publish", "Goes live on 1 machine (web-01), all at once").await;
-    browser.click_button("Publish now").await;
-    browser.wait_for_text("peer-row", "runs alice/site v1").await;
-    for (path, content) in [("index.html", "one"), (".env", ""), (&long, "long"), ("many/119", "119")] {
-        wait_for_content(&live.join(path), content).await;
-    }
-    let mode = |path: &str| fs::metadata(live.join(path)).unwrap().permissions().mode() & 0o777;
-    assert_eq!([mode("a.txt"), mode("empty")], [0o644, 0o755]);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dropped_folder_is_deployed_listed_and_rolled_back() {
+        let (fleet, target) = (Fleet::cluster(0, &["--keep-versions", "2"]), tempfile::tempdir().unwrap());
+        let live = target.path().join("live");
+        let _peer = fleet.peer("web-01", &["--deploy", &format!("alice/site={}", live.display())]);
+        let long = format!("a/{}.txt", "é".repeat(80));
+        let (_dir, site) = folder("site", &[("index.html", "one"), (".env", ""), ("a.txt", "a"), (&long, "long")]);
+        fs::create_dir(site.join("empty")).unwrap();
+        // More than one batch of `readEntries`, and more than one page of the listing.
+        (0..120).for_each(|number| write(&site.join(format!("many/{number:03}")), &number.to_string()));
 
-    // Identical content creates no version.
-    drop_paths(&browser, &[&site]).await;
-    browser.wait_for_text("publish", "no changes").await;
-    browser.click_button("Publish now").await;
-    browser.wait_for_text("upload-progress", "Unchanged: v1").await;
-    browser.screenshot("folder-live.png").await;
+        fleet.wait_for_machine("web-01", MachineState::Online).await;
+        let browser = open(&fleet, "live").await;
+        crate::browser::keep_finished_uploads(&browser).await;
+        drop_paths(&browser, &[&site]).await;
+        browser.wait_for_text("publish", "Goes live on 1 machine (web-01), all at once").await;
+        browser.click_button("Publish now").await;
+        browser.wait_for_text("peer-row", "runs alice/site v1").await;
+        for (path, content) in [("index.html", "one"), (".env", ""), (&long, "long"), ("many/119", "119")] {
+            wait_for_content(&live.join(path), content).await;
+        }
+        let mode = |path: &str| fs::metadata(live.join(path)).unwrap().permissions().mode() & 0o777;
+        assert_eq!([mode("a.txt"), mode("empty")], [0o644, 0o755]);
 
-    browser.open_view("files").await;
-    browser.wait_for_text("file-row", "site directory").await;
-    check_appearance(&browser, "folder-list").await;
-    browser.click("[data-testid='file-row'] a.name").await;
-    browser.wait_for_text("entries", "index.html file 0644 3 B").await;
-    browser.wait_for_count(ROWS, 100).await;
-    browser.click_button("More").await;
-    browser.wait_for_count(ROWS, 127).await;
-    browser.find("[data-testid='entries'] button[hidden]").await;
+        // Identical content creates no version.
+        drop_paths(&browser, &[&site]).await;
+        browser.wait_for_text("publish", "no changes").await;
+        browser.click_button("Publish now").await;
+        browser.wait_for_text("upload-progress", "Unchanged: v1").await;
+        browser.screenshot("folder-live.png").await;
 
-    write(&site.join("index.html"), "second");
-    fs::remove_dir_all(site.join("many")).unwrap();
-    drop_paths(&browser, &[&site]).await;
-    browser.wait_for_text("publish", "121 removed, 1 changed").await;
-    browser.click_button("Publish now").await;
-    browser.wait_for_text("entries", "index.html file 0644 6 B").await;
-    browser.wait_for_count(ROWS, 6).await;
-    wait_for_content(&live.join("index.html"), "second").await;
+        browser.open_view("files").await;
+        browser.wait_for_text("file-row", "site directory").await;
+        check_appearance(&browser, "folder-list").await;
+        browser.click("[data-testid='file-row'] a.name").await;
+        browser.wait_for_text("entries", "index.html file 0644 3 B").await;
+        browser.wait_for_count(ROWS, 100).await;
+        browser.click_button("More").await;
+        browser.wait_for_count(ROWS, 127).await;
+        browser.find("[data-testid='entries'] button[hidden]").await;
 
-    browser.click_button("Clear").await;
-    browser.wait_for_count("#roll-back-2", 0).await;
-    browser.click("#roll-back-1").await;
-    browser.wait_for_text("versions", "Replace alice/site v2 with the content of v1").await;
-    check_appearance(&browser, "folder-page").await;
-    browser.click("[data-testid='roll-back-confirm']").await;
-    browser.wait_for_text("notice", "Rolled back alice/site to v1, published as v3").await;
-    wait_for_content(&live.join("index.html"), "one").await;
-    wait_for_content(&live.join("many/119"), "119").await;
-    browser.wait_for_text("entries", "Contents of v3").await;
+        write(&site.join("index.html"), "second");
+        fs::remove_dir_all(site.join("many")).unwrap();
+        drop_paths(&browser, &[&site]).await;
+        browser.wait_for_text("publish", "121 removed, 1 changed").await;
+        browser.click_button("Publish now").await;
+        browser.wait_for_text("entries", "index.html file 0644 6 B").await;
+        browser.wait_for_count(ROWS, 6).await;
+        wait_for_content(&live.join("index.html"), "second").await;
 
-    browser.wait_for_text("versions", "pruned").await;
-    browser.wait_for_count("[data-testid='versions'] li", 3).await;
-    browser.wait_for_count("[data-testid='versions'] li:last-of-type button", 0).await;
-    browser.find("#roll-back-2").await;
-    browser.screenshot("folder-pruned.png").await;
-    assert_eq!(browser.console_errors().await, Vec::<String>::new());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn picked_and_dropped_folders_produce_the_same_archive() {
-    let fleet = Fleet::open(0, &[]);
-    let name = "100% #1?";
-    let (_dir, root) = folder(name, &[("a/b/c", "c"), ("a.txt", "a"), (".hidden", "h")]);
-    let browser = open(&fleet, "files").await;
-    browser.select_file("[data-testid='files-upload-folder']", &root).await;
-    let entries: Vec<EntryOut> = fleet.get(&format!("/files/{}/entries", named(&fleet, name).await.id)).await;
-    let paths: Vec<_> = entries.iter().map(|entry| entry.path.as_str()).collect();
-    assert_eq!(paths, [".hidden", "a", "a/b", "a/b/c", "a.txt"]);
-
-    // In a mixed drop, the folder is reviewed, and only the file can be kept twice.
-    fleet.upload("a.txt", b"older").await;
-    drop_paths(&browser, &[&root, &root.join("a.txt")]).await;
-    browser.wait_for_text("publish", "no changes").await;
-    browser.click_button("Publish now").await;
-    browser.wait_for_text("upload-tray", "a.txt already exists (v1)").await;
-    browser.click("[data-testid='upload-keep-both']").await;
-    browser.wait_for_text("upload-progress", "Unchanged: v1").await;
-    browser.wait_for_count("[data-testid='file-row']", 3).await;
-
-    let (_dir, empty) = folder("nothing", &[]);
-    drop_paths(&browser, &[&empty]).await;
-    browser.wait_for_text("notice", "Could not publish nothing: the folder is empty").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn retried_folder_does_not_overwrite_unseen_versions() {
-    let fleet = Fleet::open(0, &[]);
-    let (_dir, site) = folder("site", &[("large", &"x".repeat(300_000))]);
-    let browser = open(&fleet, "files").await;
-    browser.throttle_uploads(Some(30_000)).await;
-    drop_paths(&browser, &[&site]).await;
-    browser.wait_for_text("upload-progress", " left").await;
-    browser.click("[data-testid='upload-end']").await;
-    browser.wait_for_text("upload-progress", "Cancelled").await;
-    browser.throttle_uploads(None).await;
-
-    let root = Entry { path: Vec::new(), mode: 0o755, kind: Kind::Directory }.header();
-    publish(&fleet, "site?allow_empty=true", [directory::preamble(), root, directory::TRAILER.into()].concat()).await;
-    browser.click("[data-testid='upload-retry']").await;
-    browser.wait_for_text("upload-progress", "this name changed in the meantime").await;
-    browser.click("[data-testid='upload-retry']").await;
-    browser.wait_for_text("publish", "Changes from v1").await;
-
-    // The browser refuses to send a file that changed after the drop.
-    write(&site.join("large"), "shorter");
-    browser.click_button("Publish now").await;
-    browser.wait_for_text("upload-progress", "a file in the folder changed").await;
-    assert_eq!(named(&fleet, "site").await.version, 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn listing_shows_names_as_text_and_symlink_targets() {
-    let fleet = Fleet::open(0, &[]);
-    let entry = |path: &str, mode, kind| Entry { path: path.into(), mode, kind }.header();
-    let archive = [
-        directory::preamble(),
-        entry("", 0o755, Kind::Directory),
-        entry("<img src=x>\u{202e}txt.sh", 0o750, Kind::File { size_bytes: 0 }),
-        entry("current", 0o777, Kind::Symlink { target: b"<b>v2</b>".into() }),
-        directory::TRAILER.into(),
-    ];
-    publish(&fleet, "web/odd", archive.concat()).await;
-    let browser = open(&fleet, &format!("files/{}", named(&fleet, "web/odd").await.id)).await;
-    browser.wait_for_text("entries", "<img src=x>\u{fffd}txt.sh file 0750").await;
-    browser.wait_for_text("entries", "→ <b>v2</b>").await;
-    check_appearance(&browser, "folder-symlink").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_owner_rolls_back_and_only_from_the_confirmed_version() {
-    let fleet = Fleet::open(0, &[]);
-    let file = fleet.replace(&fleet.upload("app.conf", b"one").await, b"two").await;
-    let share = fleet.request(Method::POST, &format!("/shares/{}", file.id)).json(&json!({"target_user_id": "bob"}));
-    assert_eq!(share.send().await.unwrap().status(), 201);
-    let browser = open(&fleet, &format!("files/{}", file.id)).await;
-    browser.click("#roll-back-1").await;
-    browser.click_button("Cancel").await;
-    browser.wait_for_focus("#roll-back-1").await;
-
-    browser.click("#roll-back-1").await;
-    browser.wait_for_text("rollback", "alice/app.conf v2").await;
-    fleet.replace(&file, b"three").await;
-    browser.find("#roll-back-2").await;
-    browser.click("[data-testid='roll-back-confirm']").await;
-    browser.wait_for_text("notice", "Could not roll back alice/app.conf: the name has changed").await;
-    for outcome in ["published as v4", "app.conf is unchanged"] {
+        browser.click_button("Clear").await;
+        browser.wait_for_count("#roll-back-2", 0).await;
         browser.click("#roll-back-1").await;
+        browser.wait_for_text("versions", "Replace alice/site v2 with the content of v1").await;
+        check_appearance(&browser, "folder-page").await;
         browser.click("[data-testid='roll-back-confirm']").await;
-        browser.wait_for_text("notice", outcome).await;
-        browser.find("#roll-back-3").await;
+        browser.wait_for_text("notice", "Rolled back alice/site to v1, published as v3").await;
+        wait_for_content(&live.join("index.html"), "one").await;
+        wait_for_content(&live.join("many/119"), "119").await;
+        browser.wait_for_text("entries", "Contents of v3").await;
+
+        browser.wait_for_text("versions", "pruned").await;
+        browser.wait_for_count("[data-testid='versions'] li", 3).await;
+        browser.wait_for_count("[data-testid='versions'] li:last-of-type button", 0).await;
+        browser.find("#roll-back-2").await;
+        browser.screenshot("folder-pruned.png").await;
+        assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }
 
-    browser.switch_user("bob").await;
-    browser.wait_for_count("[data-testid='versions'] button", 4).await; // only Download
-    browser.wait_for_count("[data-testid='entries']", 0).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn picked_and_dropped_folders_produce_the_same_archive() {
+        let fleet = Fleet::open(0, &[]);
+        let name = "100% #1?";
+        let (_dir, root) = folder(name, &[("a/b/c", "c"), ("a.txt", "a"), (".hidden", "h")]);
+        let browser = open(&fleet, "files").await;
+        browser.select_file("[data-testid='files-upload-folder']", &root).await;
+        let entries: Vec<EntryOut> = fleet.get(&format!("/files/{}/entries", named(&fleet, name).await.id)).await;
+        let paths: Vec<_> = entries.iter().map(|entry| entry.path.as_str()).collect();
+        assert_eq!(paths, [".hidden", "a", "a/b", "a/b/c", "a.txt"]);
+
+        // In a mixed drop, the folder is reviewed, and only the file can be kept twice.
+        fleet.upload("a.txt", b"older").await;
+        drop_paths(&browser, &[&root, &root.join("a.txt")]).await;
+        browser.wait_for_text("publish", "no changes").await;
+        browser.click_button("Publish now").await;
+        browser.wait_for_text("upload-tray", "a.txt already exists (v1)").await;
+        browser.click("[data-testid='upload-keep-both']").await;
+        browser.wait_for_text("upload-progress", "Unchanged: v1").await;
+        browser.wait_for_count("[data-testid='file-row']", 3).await;
+
+        let (_dir, empty) = folder("nothing", &[]);
+        drop_paths(&browser, &[&empty]).await;
+        browser.wait_for_text("notice", "Could not publish nothing: the folder is empty").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn retried_folder_does_not_overwrite_unseen_versions() {
+        let fleet = Fleet::open(0, &[]);
+        let (_dir, site) = folder("site", &[("large", &"x".repeat(300_000))]);
+        let browser = open(&fleet, "files").await;
+        browser.throttle_uploads(Some(30_000)).await;
+        drop_paths(&browser, &[&site]).await;
+        browser.wait_for_text("upload-progress", " left").await;
+        browser.click("[data-testid='upload-end']").await;
+        browser.wait_for_text("upload-progress", "Cancelled").await;
+        browser.throttle_uploads(None).await;
+
+        let root = Entry { path: Vec::new(), mode: 0o755, kind: Kind::Directory }.header();
+        publish(&fleet, "site?allow_empty=true", [directory::preamble(), root, directory::TRAILER.into()].concat())
+            .await;
+        browser.click("[data-testid='upload-retry']").await;
+        browser.wait_for_text("upload-progress", "this name changed in the meantime").await;
+        browser.click("[data-testid='upload-retry']").await;
+        browser.wait_for_text("publish", "Changes from v1").await;
+
+        // The browser refuses to send a file that changed after the drop.
+        write(&site.join("large"), "shorter");
+        browser.click_button("Publish now").await;
+        browser.wait_for_text("upload-progress", "a file in the folder changed").await;
+        assert_eq!(named(&fleet, "site").await.version, 1);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn listing_shows_names_as_text_and_symlink_targets() {
+        let fleet = Fleet::open(0, &[]);
+        let entry = |path: &str, mode, kind| Entry { path: path.into(), mode, kind }.header();
+        let archive = [
+            directory::preamble(),
+            entry("", 0o755, Kind::Directory),
+            entry("<img src=x>\u{202e}txt.sh", 0o750, Kind::File { size_bytes: 0 }),
+            entry("current", 0o777, Kind::Symlink { target: b"<b>v2</b>".into() }),
+            directory::TRAILER.into(),
+        ];
+        publish(&fleet, "web/odd", archive.concat()).await;
+        let browser = open(&fleet, &format!("files/{}", named(&fleet, "web/odd").await.id)).await;
+        browser.wait_for_text("entries", "<img src=x>\u{fffd}txt.sh file 0750").await;
+        browser.wait_for_text("entries", "→ <b>v2</b>").await;
+        check_appearance(&browser, "folder-symlink").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_the_owner_rolls_back_and_only_from_the_confirmed_version() {
+        let fleet = Fleet::open(0, &[]);
+        let file = fleet.replace(&fleet.upload("app.conf", b"one").await, b"two").await;
+        let share =
+            fleet.request(Method::POST, &format!("/shares/{}", file.id)).json(&json!({"target_user_id": "bob"}));
+        assert_eq!(share.send().await.unwrap().status(), 201);
+        let browser = open(&fleet, &format!("files/{}", file.id)).await;
+        browser.click("#roll-back-1").await;
+        browser.click_button("Cancel").await;
+        browser.wait_for_focus("#roll-back-1").await;
+
+        browser.click("#roll-back-1").await;
+        browser.wait_for_text("rollback", "alice/app.conf v2").await;
+        fleet.replace(&file, b"three").await;
+        browser.find("#roll-back-2").await;
+        browser.click("[data-testid='roll-back-confirm']").await;
+        browser.wait_for_text("notice", "Could not roll back alice/app.conf: the name has changed").await;
+        for outcome in ["published as v4", "app.conf is unchanged"] {
+            browser.click("#roll-back-1").await;
+            browser.click("[data-testid='roll-back-confirm']").await;
+            browser.wait_for_text("notice", outcome).await;
+            browser.find("#roll-back-3").await;
+        }
+
+        browser.switch_user("bob").await;
+        browser.wait_for_count("[data-testid='versions'] button", 4).await; // only Download
+        browser.wait_for_count("[data-testid='entries']", 0).await;
+    }
 }

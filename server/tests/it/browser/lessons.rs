@@ -6,41 +6,45 @@ use crate::support::browser::Browser;
 
 const LESSON: &str = "[data-testid='lesson']";
 
-#[tokio::test(flavor = "multi_thread")]
-async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
-    let fleet = Fleet::open(0, &[]);
-    let (mut victim, _survivor) = (fleet.peer("web-1", &[]), fleet.peer("web-2", &[]));
-    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("headline", "2 of 2 machines online").await;
-    browser.click("[data-testid='learn']").await;
-    browser.click_button("Kill the first-hop peer").await;
-    browser.wait_for_text("lesson", "kill -9").await;
+mod slow {
+    use super::*;
 
-    victim.kill();
-    browser.wait_for_attribute(LESSON, "data-done", "1").await;
-    browser.wait_for_text("headline", "web-1 is offline · 1 of 2 machines online").await;
-    browser.wait_for_attribute("[data-testid='problems-link']", "href", "#problems").await;
-    fleet.upload("app.conf", b"v1").await;
-    browser.wait_for_attribute(LESSON, "data-done", "2").await;
-    browser.wait_for_text("file-way", "1 of 2 machines done, 1 offline").await;
-    assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
+    #[tokio::test(flavor = "multi_thread")]
+    async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
+        let fleet = Fleet::open(0, &[]);
+        let (mut victim, _survivor) = (fleet.peer("web-1", &[]), fleet.peer("web-2", &[]));
+        let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+        browser.wait_for_text("headline", "2 of 2 machines online").await;
+        browser.click("[data-testid='learn']").await;
+        browser.click_button("Kill the first-hop peer").await;
+        browser.wait_for_text("lesson", "kill -9").await;
 
-    victim.restart();
-    browser.wait_for_text("lesson-done", "Lesson complete").await;
-    browser.open_view("time").await;
-    browser.wait_for_text("past-events", "machine web-1 is offline").await;
-    browser.wait_for_text("shown-way", "2 of 2 machines done").await;
-}
+        victim.kill();
+        browser.wait_for_attribute(LESSON, "data-done", "1").await;
+        browser.wait_for_text("headline", "web-1 is offline · 1 of 2 machines online").await;
+        browser.wait_for_attribute("[data-testid='problems-link']", "href", "#problems").await;
+        fleet.upload("app.conf", b"v1").await;
+        browser.wait_for_attribute(LESSON, "data-done", "2").await;
+        browser.wait_for_text("file-way", "1 of 2 machines done, 1 offline").await;
+        assert_eq!(browser.accessibility_violations().await, Vec::<String>::new());
 
-#[tokio::test(flavor = "multi_thread")]
-async fn unlinked_server_shows_how_to_link_and_offers_local_peers() {
-    let fleet = Fleet::open(0, &[]);
-    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("headline", "Not linked to any machines").await;
-    browser.wait_for_text("link-help", "grapevine peer --peer 127.0.0.1:").await;
-    browser.click("[data-testid='learn']").await;
-    browser.click_button("Partition and heal").await;
-    browser.click_button("Start 2 local peers").await;
-    browser.wait_for_text("headline", "2 of 2 machines online").await;
-    browser.wait_for_count(".lesson-offer, .link-help", 0).await;
+        victim.restart();
+        browser.wait_for_text("lesson-done", "Lesson complete").await;
+        browser.open_view("time").await;
+        browser.wait_for_text("past-events", "machine web-1 is offline").await;
+        browser.wait_for_text("shown-way", "2 of 2 machines done").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unlinked_server_shows_how_to_link_and_offers_local_peers() {
+        let fleet = Fleet::open(0, &[]);
+        let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+        browser.wait_for_text("headline", "Not linked to any machines").await;
+        browser.wait_for_text("link-help", "grapevine peer --peer 127.0.0.1:").await;
+        browser.click("[data-testid='learn']").await;
+        browser.click_button("Partition and heal").await;
+        browser.click_button("Start 2 local peers").await;
+        browser.wait_for_text("headline", "2 of 2 machines online").await;
+        browser.wait_for_count(".lesson-offer, .link-help", 0).await;
+    }
 }

@@ -28,82 +28,89 @@ async fn wait_for_colours_among(browser: &Browser, all: &[&str], expected: &[&st
     browser.wait_until(&script).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn bad_release_drains_soaks_and_fails_on_the_canary_while_the_others_stay() {
-    let fleet = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let [gate, crash] = ["gate", "crash"].map(|name| workspace.path(name).display().to_string());
-    workspace.write("gate", "");
-    let mut machines = Vec::new();
-    for name in ["web-1", "web-2", "web-10", "web-11"] {
-        let deployment = Deployment::new("alice/site", workspace.path(name))
-            .shell("health", &format!("grep -q good page || ! test -e {crash}"))
-            .shell("drain", &format!("until test -e {gate}; do sleep 0.1; done"))
-            .shell("undrain", "true")
-            .with("canary", name == "web-2");
-        machines.push(fleet.new_machine(name).deploy(&deployment).start().await);
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn bad_release_drains_soaks_and_fails_on_the_canary_while_the_others_stay() {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let [gate, crash] = ["gate", "crash"].map(|name| workspace.path(name).display().to_string());
+        workspace.write("gate", "");
+        let mut machines = Vec::new();
+        for name in ["web-1", "web-2", "web-10", "web-11"] {
+            let deployment = Deployment::new("alice/site", workspace.path(name))
+                .shell("health", &format!("grep -q good page || ! test -e {crash}"))
+                .shell("drain", &format!("until test -e {gate}; do sleep 0.1; done"))
+                .shell("undrain", "true")
+                .with("canary", name == "web-2");
+            machines.push(fleet.new_machine(name).deploy(&deployment).start().await);
+        }
+        workspace.write("site/page", "good");
+        workspace.run("push site --wait 1m");
+        workspace.run("policy site --stages 1,100% --soak 10m");
+        workspace.run("machines hold web-11");
+        let browser = Browser::open(&format!("{}/ui/#ripple", fleet.url)).await;
+        browser.wait_for_text("file-way", "site v1").await;
+        browser.wait_for_count("#map-choice option", 3).await;
+
+        std::fs::remove_file(&gate).unwrap();
+        workspace.write("site/page", "bad");
+        workspace.run("push site");
+        browser.wait_for_text("map-machines", "web-2 drained on v1 · web-11 held on v1 · 2 ready on v1").await;
+        workspace.write("gate", "");
+        browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 soaking on v2 · 2 ready on v1").await;
+        wait_for_colours(&browser, &["sure", "news"]).await;
+        check_appearance(&browser, "map-soaking").await;
+        assert_eq!(fleet.wait_for_machine("web-2", MachineState::Online).await.files_behind, Some(0));
+
+        workspace.write("crash", "");
+        browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 reverted on v1 · 2 live on v1").await;
+        browser.wait_for_text("map-release", "Stopped at web-2. The other three never ran it.").await;
+        wait_for_colours(&browser, &["sure", "dead"]).await;
+        check_appearance(&browser, "map-aborted").await;
+
+        browser.eval("const choice = document.querySelector('#map-choice'); choice.value = 'Nothing'; choice.dispatchEvent(new Event('change'))").await.unwrap();
+        wait_for_colours(&browser, &[]).await;
+        let names = "return [...document.querySelectorAll('.peers strong')].map(it => it.innerText).join()";
+        assert_eq!(browser.eval(names).await.unwrap(), "server,web-1,web-2,web-10,web-11");
+
+        browser.open_view("releases").await;
+        browser.click("[data-testid='release-row'] a").await;
+        browser.wait_for_text("stages", "untouched").await;
+        browser.wait_for_text("release-history", "v2 candidate").await;
+        let errors = "return document.querySelector('.release').innerText.split('health:').length - 1";
+        assert_eq!(browser.eval(errors).await.unwrap(), 1);
+        assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }
-    workspace.write("site/page", "good");
-    workspace.run("push site --wait 1m");
-    workspace.run("policy site --stages 1,100% --soak 10m");
-    workspace.run("machines hold web-11");
-    let browser = Browser::open(&format!("{}/ui/#ripple", fleet.url)).await;
-    browser.wait_for_text("file-way", "site v1").await;
-    browser.wait_for_count("#map-choice option", 3).await;
 
-    std::fs::remove_file(&gate).unwrap();
-    workspace.write("site/page", "bad");
-    workspace.run("push site");
-    browser.wait_for_text("map-machines", "web-2 drained on v1 · web-11 held on v1 · 2 ready on v1").await;
-    workspace.write("gate", "");
-    browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 soaking on v2 · 2 ready on v1").await;
-    wait_for_colours(&browser, &["sure", "news"]).await;
-    check_appearance(&browser, "map-soaking").await;
-    assert_eq!(fleet.wait_for_machine("web-2", MachineState::Online).await.files_behind, Some(0));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn zones_are_shaded_and_hover_or_focus_highlights_the_neighbours() {
+        let fleet = Fleet::open(0, &[]);
+        let _machines = [fleet.peer("web-1", &["--zone", "eu"]), fleet.peer("web-2", &["--zone", "us"])];
+        let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
+        wait_for_colours_among(&browser, &["zone-1", "zone-2", "zone-3"], &["zone-1", "zone-2"]).await;
+        browser.wait_for_attribute("canvas", "data-links", "3").await;
 
-    workspace.write("crash", "");
-    browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 reverted on v1 · 2 live on v1").await;
-    browser.wait_for_text("map-release", "Stopped at web-2. The other three never ran it.").await;
-    wait_for_colours(&browser, &["sure", "dead"]).await;
-    check_appearance(&browser, "map-aborted").await;
-
-    browser.eval("const choice = document.querySelector('#map-choice'); choice.value = 'Nothing'; choice.dispatchEvent(new Event('change'))").await.unwrap();
-    wait_for_colours(&browser, &[]).await;
-    let names = "return [...document.querySelectorAll('.peers strong')].map(it => it.innerText).join()";
-    assert_eq!(browser.eval(names).await.unwrap(), "server,web-1,web-2,web-10,web-11");
-
-    browser.open_view("releases").await;
-    browser.click("[data-testid='release-row'] a").await;
-    browser.wait_for_text("stages", "untouched").await;
-    browser.wait_for_text("release-history", "v2 candidate").await;
-    let errors = "return document.querySelector('.release').innerText.split('health:').length - 1";
-    assert_eq!(browser.eval(errors).await.unwrap(), 1);
-    assert_eq!(browser.console_errors().await, Vec::<String>::new());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn zones_are_shaded_and_hover_or_focus_highlights_the_neighbours() {
-    let fleet = Fleet::open(0, &[]);
-    let _machines = [fleet.peer("web-1", &["--zone", "eu"]), fleet.peer("web-2", &["--zone", "us"])];
-    let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    wait_for_colours_among(&browser, &["zone-1", "zone-2", "zone-3"], &["zone-1", "zone-2"]).await;
-    browser.wait_for_attribute("canvas", "data-links", "3").await;
-
-    let hover = "const box = canvas.getBoundingClientRect();
+        let hover = "const box = canvas.getBoundingClientRect();
         for (let x = 0; x < box.width; x += 10) for (let y = 0; y < box.height; y += 10) {
             canvas.dispatchEvent(new MouseEvent('mousemove', { clientX: box.x + x, clientY: box.y + y, bubbles: true }));
             await null;
             if (canvas.title.startsWith('web-1')) return;
         }";
-    let leave = "canvas.dispatchEvent(new PointerEvent('pointerleave'))";
-    let focus = "document.querySelector(`[aria-label='Select web-1']`).focus()";
-    browser.eval("window.canvas = document.querySelector('canvas'); window.plain = canvas.toDataURL()").await.unwrap();
-    for (begin, end) in [(hover, leave), (focus, "document.activeElement.blur()")] {
-        browser.eval(begin).await.unwrap();
-        browser.wait_until(r"return /^web-1\nLinked to (server, web-2|web-2, server)$/.test(canvas.title)").await;
-        browser.wait_until("return canvas.toDataURL() !== plain").await;
-        browser.eval(end).await.unwrap();
-        browser.wait_until("return canvas.toDataURL() === plain").await;
+        let leave = "canvas.dispatchEvent(new PointerEvent('pointerleave'))";
+        let focus = "document.querySelector(`[aria-label='Select web-1']`).focus()";
+        browser
+            .eval("window.canvas = document.querySelector('canvas'); window.plain = canvas.toDataURL()")
+            .await
+            .unwrap();
+        for (begin, end) in [(hover, leave), (focus, "document.activeElement.blur()")] {
+            browser.eval(begin).await.unwrap();
+            browser.wait_until(r"return /^web-1\nLinked to (server, web-2|web-2, server)$/.test(canvas.title)").await;
+            browser.wait_until("return canvas.toDataURL() !== plain").await;
+            browser.eval(end).await.unwrap();
+            browser.wait_until("return canvas.toDataURL() === plain").await;
+        }
+        assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }
-    assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }

@@ -111,79 +111,83 @@ async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn drained_machine_blocks_a_change_until_an_admin_undrains_it() {
-    let fleet = Fleet::cluster(0, &[]);
-    let shop = Shop::start(&fleet).await;
-    let browser = Browser::open(&format!("{}/ui/#services/shop", fleet.url)).await;
-    browser.wait_for_text("service-status", HEALTHY).await;
-    navigate(&browser, "#machines/web-2").await;
-    browser.wait_for_count("table.machines a", 1).await;
-    browser.click("table.machines a").await;
-    confirm(&browser, "Drain").await;
-    browser.wait_for_text("machine-details", "drained: ordered").await;
-    browser.wait_for_text("headline", "web-2 is drained").await;
-    browser.click_button("Undrain…").await;
-    check_appearance(&browser, "service-drained").await;
+mod slow {
+    use super::*;
 
-    navigate(&browser, "#releases/alice/code").await;
-    shop.push("two", "code");
-    browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
-    browser.wait_for_text("headline", "1 name needs attention · web-2 is drained").await;
-    drop(browser);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn drained_machine_blocks_a_change_until_an_admin_undrains_it() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet).await;
+        let browser = Browser::open(&format!("{}/ui/#services/shop", fleet.url)).await;
+        browser.wait_for_text("service-status", HEALTHY).await;
+        navigate(&browser, "#machines/web-2").await;
+        browser.wait_for_count("table.machines a", 1).await;
+        browser.click("table.machines a").await;
+        confirm(&browser, "Drain").await;
+        browser.wait_for_text("machine-details", "drained: ordered").await;
+        browser.wait_for_text("headline", "web-2 is drained").await;
+        browser.click_button("Undrain…").await;
+        check_appearance(&browser, "service-drained").await;
 
-    let admin = add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
-    let viewer = add_user_with_token(fleet.server.dir(), "vic", UserRole::Viewer);
-    let browser = sign_in(&fleet, &viewer).await;
-    browser.click("[data-testid='service-row'] a").await;
-    browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
-    browser.wait_for_text("service-change", "alice/env v1").await;
-    browser.wait_until(&format!("return !/Restart|Roll back|Undrain|Hold/.test({BUTTONS})")).await;
-    drop(browser);
+        navigate(&browser, "#releases/alice/code").await;
+        shop.push("two", "code");
+        browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
+        browser.wait_for_text("headline", "1 name needs attention · web-2 is drained").await;
+        drop(browser);
 
-    let browser = sign_in(&fleet, &admin).await;
-    browser.click("[data-testid='service-row'] a").await;
-    browser.wait_for_text("blockage", "Hold web-2…").await;
-    check_appearance(&browser, "service-blocked").await;
-    confirm(&browser, "Undrain web-2").await;
-    browser.wait_for_text("service-status", HEALTHY).await;
-    wait_for_content(&shop.workspace.path("web-10/code/page"), "two").await;
-    assert_eq!(browser.console_errors().await, Vec::<String>::new());
-}
+        let admin = add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
+        let viewer = add_user_with_token(fleet.server.dir(), "vic", UserRole::Viewer);
+        let browser = sign_in(&fleet, &viewer).await;
+        browser.click("[data-testid='service-row'] a").await;
+        browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
+        browser.wait_for_text("service-change", "alice/env v1").await;
+        browser.wait_until(&format!("return !/Restart|Roll back|Undrain|Hold/.test({BUTTONS})")).await;
+        drop(browser);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sick_or_absent_machine_is_one_problem() {
-    let fleet = Fleet::cluster(0, &[]);
-    let mut shop = Shop::start(&fleet).await;
-    shop.push("two", "code --wait 1m");
-    let browser = Browser::open(&format!("{}/ui/#problems", fleet.url)).await;
-    shop.workspace.write("sick-web-10", "");
-    browser.wait_until("return document.title == 'web-10 is unhealthy · Problems · Grapevine'").await;
-    browser.wait_for_text("problem", "affects alice/code, alice/env").await;
-    browser.wait_for_count("[data-testid='problem']", 1).await;
-    browser.click("[data-testid='problem'] a").await;
-    browser.wait_for_text("machine-details", "web-10").await;
+        let browser = sign_in(&fleet, &admin).await;
+        browser.click("[data-testid='service-row'] a").await;
+        browser.wait_for_text("blockage", "Hold web-2…").await;
+        check_appearance(&browser, "service-blocked").await;
+        confirm(&browser, "Undrain web-2").await;
+        browser.wait_for_text("service-status", HEALTHY).await;
+        wait_for_content(&shop.workspace.path("web-10/code/page"), "two").await;
+        assert_eq!(browser.console_errors().await, Vec::<String>::new());
+    }
 
-    navigate(&browser, "#releases/alice/code").await;
-    browser.wait_for_text("concerned", "View web-10").await;
-    browser.wait_for_text("release-history", "Unhealthy on 1 of 2").await;
-    assert_eq!(browser.eval(&format!("return /Roll back to/.test({BUTTONS})")).await.unwrap(), false);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn sick_or_absent_machine_is_one_problem() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut shop = Shop::start(&fleet).await;
+        shop.push("two", "code --wait 1m");
+        let browser = Browser::open(&format!("{}/ui/#problems", fleet.url)).await;
+        shop.workspace.write("sick-web-10", "");
+        browser.wait_until("return document.title == 'web-10 is unhealthy · Problems · Grapevine'").await;
+        browser.wait_for_text("problem", "affects alice/code, alice/env").await;
+        browser.wait_for_count("[data-testid='problem']", 1).await;
+        browser.click("[data-testid='problem'] a").await;
+        browser.wait_for_text("machine-details", "web-10").await;
 
-    browser.open_view("releases").await;
-    shop.workspace.run("machines hold web-10");
-    browser.wait_for_text("service-row", "✕ Unhealthy on 1 held machine").await;
-    check_appearance(&browser, "service-sick").await;
-    fs::remove_file(shop.workspace.path("sick-web-10")).unwrap();
-    shop.workspace.run("machines unhold web-10");
-    browser.wait_for_text("service-row", HEALTHY).await;
+        navigate(&browser, "#releases/alice/code").await;
+        browser.wait_for_text("concerned", "View web-10").await;
+        browser.wait_for_text("release-history", "Unhealthy on 1 of 2").await;
+        assert_eq!(browser.eval(&format!("return /Roll back to/.test({BUTTONS})")).await.unwrap(), false);
 
-    shop.machines[1].stop();
-    browser.wait_for_text("release-row", "Live on 1 of 2 machines; 1 stopped").await;
-    browser.wait_for_count("table.releases strong[data-tone='wait']", 3).await;
-    browser.wait_for_text("releases", "Needs attention 2").await;
-    browser.wait_until("return document.title == 'web-10 is stopped · Releases · Grapevine'").await;
-    shop.push("three", "code --now");
-    browser.open_view("machines").await;
-    browser.wait_for_text("rollouts", "1 of 2 machines done, 1 stopped").await;
-    assert_eq!(browser.console_errors().await, Vec::<String>::new());
+        browser.open_view("releases").await;
+        shop.workspace.run("machines hold web-10");
+        browser.wait_for_text("service-row", "✕ Unhealthy on 1 held machine").await;
+        check_appearance(&browser, "service-sick").await;
+        fs::remove_file(shop.workspace.path("sick-web-10")).unwrap();
+        shop.workspace.run("machines unhold web-10");
+        browser.wait_for_text("service-row", HEALTHY).await;
+
+        shop.machines[1].stop();
+        browser.wait_for_text("release-row", "Live on 1 of 2 machines; 1 stopped").await;
+        browser.wait_for_count("table.releases strong[data-tone='wait']", 3).await;
+        browser.wait_for_text("releases", "Needs attention 2").await;
+        browser.wait_until("return document.title == 'web-10 is stopped · Releases · Grapevine'").await;
+        shop.push("three", "code --now");
+        browser.open_view("machines").await;
+        browser.wait_for_text("rollouts", "1 of 2 machines done, 1 stopped").await;
+        assert_eq!(browser.console_errors().await, Vec::<String>::new());
+    }
 }

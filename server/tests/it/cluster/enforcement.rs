@@ -83,53 +83,58 @@ async fn forge(member: &Node, exports: &[Export]) -> PeerId {
     id
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn requiring_signatures_restores_the_owners_versions() {
-    let exports = [(); 3].map(|()| Export::new());
-    let fleet = Fleet::cluster_allowing_unsigned(2, &exports[0].flags());
-    let (mut web, mut late) = (fleet.peer("web", &exports[1].flags()), fleet.peer("late", &exports[2].flags()));
-    let mut files = Vec::new();
-    for (name, content) in [("frozen", b"z"), ("forged", b"f"), ("deleted", b"d"), ("named", b"n"), ("untouched", b"u")]
-    {
-        files.push(fleet.upload(name, content).await);
-    }
-    for file in &files {
-        done(&fleet, file).await;
-    }
-    web.stop();
-    web.restart_with(&["--inject", &format!("{}:4294967296", files[0].id)]);
-    let forger = forge(&web, &exports).await;
-    fleet
-        .wait_for_machines(|all| {
-            all.iter().all(|machine| machine.id != forger || machine.state == MachineState::Stopped)
-        })
-        .await;
-    fleet.request(Method::DELETE, &format!("/machines/{forger}")).send().await.unwrap();
-    files[0] = fleet.replace(&files[0], b"Z").await;
-    for file in &files[..3] {
-        fleet.wait_for_rollout(file, |rollout| rollout.counts.failed == 4).await;
-    }
-    late.kill();
-    fleet.wait_for_machine("late", MachineState::Offline).await;
+mod slow {
+    use super::*;
 
-    cluster_command(fleet.server.dir(), &["require-signatures", "--force"]);
-    let genuine = "deleted=d forged=f frozen=Z named=n untouched=u";
-    wait_for_exports(&exports[..2], genuine).await;
-    let rollout = fleet.wait_for_rollout(&files[1], |rollout| rollout.done >= 3).await;
-    assert!(states(&rollout).contains(&("late", RolloutState::Offline)), "{rollout:#?}");
-    late.restart();
-    wait_for_exports(&exports, genuine).await;
-    for file in &files {
-        done(&fleet, file).await;
-    }
+    #[tokio::test(flavor = "multi_thread")]
+    async fn requiring_signatures_restores_the_owners_versions() {
+        let exports = [(); 3].map(|()| Export::new());
+        let fleet = Fleet::cluster_allowing_unsigned(2, &exports[0].flags());
+        let (mut web, mut late) = (fleet.peer("web", &exports[1].flags()), fleet.peer("late", &exports[2].flags()));
+        let mut files = Vec::new();
+        for (name, content) in
+            [("frozen", b"z"), ("forged", b"f"), ("deleted", b"d"), ("named", b"n"), ("untouched", b"u")]
+        {
+            files.push(fleet.upload(name, content).await);
+        }
+        for file in &files {
+            done(&fleet, file).await;
+        }
+        web.stop();
+        web.restart_with(&["--inject", &format!("{}:4294967296", files[0].id)]);
+        let forger = forge(&web, &exports).await;
+        fleet
+            .wait_for_machines(|all| {
+                all.iter().all(|machine| machine.id != forger || machine.state == MachineState::Stopped)
+            })
+            .await;
+        fleet.request(Method::DELETE, &format!("/machines/{forger}")).send().await.unwrap();
+        files[0] = fleet.replace(&files[0], b"Z").await;
+        for file in &files[..3] {
+            fleet.wait_for_rollout(file, |rollout| rollout.counts.failed == 4).await;
+        }
+        late.kill();
+        fleet.wait_for_machine("late", MachineState::Offline).await;
 
-    web.kill();
-    web.restart();
-    for file in &files[..4] {
-        done(&fleet, &fleet.replace(file, b"2").await).await;
+        cluster_command(fleet.server.dir(), &["require-signatures", "--force"]);
+        let genuine = "deleted=d forged=f frozen=Z named=n untouched=u";
+        wait_for_exports(&exports[..2], genuine).await;
+        let rollout = fleet.wait_for_rollout(&files[1], |rollout| rollout.done >= 3).await;
+        assert!(states(&rollout).contains(&("late", RolloutState::Offline)), "{rollout:#?}");
+        late.restart();
+        wait_for_exports(&exports, genuine).await;
+        for file in &files {
+            done(&fleet, file).await;
+        }
+
+        web.kill();
+        web.restart();
+        for file in &files[..4] {
+            done(&fleet, &fleet.replace(file, b"2").await).await;
+        }
+        wait_for_exports(&exports, "deleted=2 forged=2 frozen=2 named=2 untouched=u").await;
+        done(&fleet, &files[4]).await;
+        fleet.wait_for_machines(|machines| machines.iter().all(|machine| machine.files_behind == Some(0))).await;
+        assert_eq!(exports.each_ref().map(|export| export.hook_runs("untouched")), [1; 3]);
     }
-    wait_for_exports(&exports, "deleted=2 forged=2 frozen=2 named=2 untouched=u").await;
-    done(&fleet, &files[4]).await;
-    fleet.wait_for_machines(|machines| machines.iter().all(|machine| machine.files_behind == Some(0))).await;
-    assert_eq!(exports.each_ref().map(|export| export.hook_runs("untouched")), [1; 3]);
 }

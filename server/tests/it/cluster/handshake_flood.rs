@@ -72,17 +72,21 @@ async fn is_answered(host: u8, peer: SocketAddr, hello: &[u8]) -> bool {
     count.is_ok_and(|count| count > 0)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failed_handshakes_are_rate_limited_per_address() {
-    let server = first_member();
-    let peer = SocketAddr::from(([127, 0, 0, 1], server.origin_port().await));
-    let hello = client_hello();
-    // Enough at once to fill a window, and too few to take every slot, which would shorten the peer's timeout.
-    let attempts = stream::repeat_with(|| is_answered(9, peer, &hello)).buffer_unordered(48);
-    let answers = attempts.take_while(|is_answered| std::future::ready(*is_answered)).count();
-    let answers = timeout(TIMEOUT, answers).await.expect("the address was never rate-limited");
-    assert!(answers >= 100, "{answers}");
-    assert!(is_answered(10, peer, &hello).await, "another address was rate-limited");
-    let forgiven = async { while !is_answered(9, peer, &hello).await {} };
-    timeout(TIMEOUT, forgiven).await.expect("the rate limit never expired");
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn failed_handshakes_are_rate_limited_per_address() {
+        let server = first_member();
+        let peer = SocketAddr::from(([127, 0, 0, 1], server.origin_port().await));
+        let hello = client_hello();
+        // Enough at once to fill a window, and too few to take every slot, which would shorten the peer's timeout.
+        let attempts = stream::repeat_with(|| is_answered(9, peer, &hello)).buffer_unordered(48);
+        let answers = attempts.take_while(|is_answered| std::future::ready(*is_answered)).count();
+        let answers = timeout(TIMEOUT, answers).await.expect("the address was never rate-limited");
+        assert!(answers >= 100, "{answers}");
+        assert!(is_answered(10, peer, &hello).await, "another address was rate-limited");
+        let forgiven = async { while !is_answered(9, peer, &hello).await {} };
+        timeout(TIMEOUT, forgiven).await.expect("the rate limit never expired");
+    }
 }

@@ -23,27 +23,31 @@ fn new_clusters_require_signatures() {
     assert!(run(&["status", "--data-dir", path(&dir)]).1.contains("Signatures are required"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn unknown_versions_need_force_and_the_policy_reaches_members() {
-    let dir = tempfile::tempdir().unwrap();
-    assert_eq!(run(&["init", "--allow-unsigned", "--data-dir", path(&dir)]).0, 0);
-    let fleet = Fleet::start(dir, false, 1, &[]);
-    fleet.server.process().wait_for_log("require-signatures");
-    let bridge = member(&fleet, Role::Bridge).await;
-    let machine = member(&fleet, Role::Peer).await;
-    let [port] = free_ports();
-    let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&machine)]);
-    let require =
-        |dir: &Path, flags: &[&str]| run(&[&["require-signatures", "--data-dir", path_of(dir)], flags].concat());
+mod slow {
+    use super::*;
 
-    let (code, output) = require(bridge.path(), &["--force"]);
-    assert!(code == 2 && output.contains("not on this machine"), "{output}");
-    let (code, output) = require(fleet.server.dir(), &[]);
-    assert!(code == 1 && output.contains("  bridge  ") && output.contains("version unknown"), "{output}");
-    assert!(!is_required(fleet.server.dir()));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unknown_versions_need_force_and_the_policy_reaches_members() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(run(&["init", "--allow-unsigned", "--data-dir", path(&dir)]).0, 0);
+        let fleet = Fleet::start(dir, false, 1, &[]);
+        fleet.server.process().wait_for_log("require-signatures");
+        let bridge = member(&fleet, Role::Bridge).await;
+        let machine = member(&fleet, Role::Peer).await;
+        let [port] = free_ports();
+        let peer = Process::start(&["peer", "--port", &port.to_string(), "--data-dir", path(&machine)]);
+        let require =
+            |dir: &Path, flags: &[&str]| run(&[&["require-signatures", "--data-dir", path_of(dir)], flags].concat());
 
-    assert_eq!(require(fleet.server.dir(), &["--force"]).0, 0);
-    peer.wait_for_log("now requires signed updates");
-    assert!(is_required(machine.path()) && is_required(member(&fleet, Role::Peer).await.path()));
-    assert_eq!(require(fleet.server.dir(), &[]), (0, "Signatures are already required.\n".to_owned()));
+        let (code, output) = require(bridge.path(), &["--force"]);
+        assert!(code == 2 && output.contains("not on this machine"), "{output}");
+        let (code, output) = require(fleet.server.dir(), &[]);
+        assert!(code == 1 && output.contains("  bridge  ") && output.contains("version unknown"), "{output}");
+        assert!(!is_required(fleet.server.dir()));
+
+        assert_eq!(require(fleet.server.dir(), &["--force"]).0, 0);
+        peer.wait_for_log("now requires signed updates");
+        assert!(is_required(machine.path()) && is_required(member(&fleet, Role::Peer).await.path()));
+        assert_eq!(require(fleet.server.dir(), &[]), (0, "Signatures are already required.\n".to_owned()));
+    }
 }

@@ -78,36 +78,6 @@ fn renamed(update: &FileUpdate) -> FileUpdate {
     FileUpdate { version: Version(update.version.0 + 1), name: "forged.conf".to_owned(), ..update.clone() }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn file_from_a_private_open_server_does_not_spread() {
-    let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
-    let private = Fleet::open(0, &[]);
-    outside_cluster(&mut deployment.member, &["--peer", &private.server.addr], async |_| {
-        let forged = private.upload(NAME, b"forged").await;
-        private.wait_for_rollout(&forged, |rollout| rollout.counts.done == 1).await;
-    })
-    .await;
-    deployment.assert_only_uploads_were_deployed().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn injected_version_does_not_freeze_a_file() {
-    let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
-    let file = deployment.update().file;
-    let inject = ["--inject", &format!("{file}:{}", HIGH_VERSION.0)];
-    deployment.member.stop();
-    deployment.member.restart_with(&inject);
-    deployment.member.process().wait_for_log(Refusal::Unsigned);
-    deployment.replace().await;
-
-    outside_cluster(&mut deployment.member, &inject, async |member| {
-        member.process().wait_for_log(Line::Applied(&file, HIGH_VERSION));
-    })
-    .await;
-    deployment.replace().await;
-    deployment.assert_only_uploads_were_deployed().await;
-}
-
 async fn assert_flipped_bit_is_repaired(fleet: Fleet) {
     let mut deployment = Deployment::start(fleet).await;
     deployment.member.stop();
@@ -123,64 +93,98 @@ async fn assert_flipped_bit_is_repaired(fleet: Fleet) {
     deployment.assert_only_uploads_were_deployed().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn flipped_bit_does_not_spread_in_a_cluster() {
-    assert_flipped_bit_is_repaired(Fleet::cluster(0, &[])).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn flipped_bit_does_not_spread_in_an_open_overlay() {
-    assert_flipped_bit_is_repaired(Fleet::open(0, &[])).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn file_from_a_private_open_server_does_not_spread() {
+        let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
+        let private = Fleet::open(0, &[]);
+        outside_cluster(&mut deployment.member, &["--peer", &private.server.addr], async |_| {
+            let forged = private.upload(NAME, b"forged").await;
+            private.wait_for_rollout(&forged, |rollout| rollout.counts.done == 1).await;
+        })
+        .await;
+        deployment.assert_only_uploads_were_deployed().await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn replayed_older_version_changes_nothing() {
-    let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
-    let mut replayed = sign(deployment.fleet.server.dir(), &deployment.update());
-    deployment.replace().await;
-    // A valid but outdated update is acknowledged, like any redelivery.
-    assert_eq!(submit(&deployment, replayed.clone()).await, Ok(()));
-    Arc::make_mut(&mut replayed.update).version = Version(3);
-    assert_refused(&deployment, replayed, Refusal::BadSignature).await;
-    deployment.assert_only_uploads_were_deployed().await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn injected_version_does_not_freeze_a_file() {
+        let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
+        let file = deployment.update().file;
+        let inject = ["--inject", &format!("{file}:{}", HIGH_VERSION.0)];
+        deployment.member.stop();
+        deployment.member.restart_with(&inject);
+        deployment.member.process().wait_for_log(Refusal::Unsigned);
+        deployment.replace().await;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn update_signed_for_another_cluster_of_the_same_name_is_rejected() {
-    let (deployment, other) = (Deployment::start(Fleet::cluster(0, &[])).await, tempfile::tempdir().unwrap());
-    cluster_command(other.path(), &["init"]);
-    assert_refused(&deployment, sign(other.path(), &renamed(&deployment.update())), Refusal::UnknownSigner).await;
-    deployment.assert_only_uploads_were_deployed().await;
-}
+        outside_cluster(&mut deployment.member, &inject, async |member| {
+            member.process().wait_for_log(Line::Applied(&file, HIGH_VERSION));
+        })
+        .await;
+        deployment.replace().await;
+        deployment.assert_only_uploads_were_deployed().await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn deletion_signed_by_a_peer_member_is_rejected() {
-    let deployment = Deployment::start(Fleet::cluster(0, &[])).await;
-    let deletion =
-        FileUpdate { version: Version(2), deleted: true, content: None, manifest: None, ..deployment.update() };
-    assert_refused(&deployment, sign(deployment.member.dir(), &deletion), Refusal::NotPublisher).await;
-    deployment.assert_only_uploads_were_deployed().await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn flipped_bit_does_not_spread_in_a_cluster() {
+        assert_flipped_bit_is_repaired(Fleet::cluster(0, &[])).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn revoked_publisher_cannot_backdate_an_update() {
-    let fleet = Fleet::cluster(0, &[]);
-    let publisher = fleet.enrol(&["--role", "api"]);
-    let deployment = Deployment::start(fleet).await;
-    let update = deployment.update();
-    let (current, backdated) = (sign(publisher.path(), &update), sign(publisher.path(), &renamed(&update)));
-    assert_eq!(submit(&deployment, current.clone()).await, Ok(()));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn flipped_bit_does_not_spread_in_an_open_overlay() {
+        assert_flipped_bit_is_repaired(Fleet::open(0, &[])).await;
+    }
 
-    let id = pki::status(publisher.path()).unwrap().machine.to_string();
-    cluster_command(deployment.fleet.server.dir(), &["revoke", &id]);
-    eventually("the revocation arrives", async || submit(&deployment, current.clone()).await.is_err()).await;
-    assert_eq!(submit(&deployment, backdated).await, Err(Refusal::RevokedSigner.to_string()));
-    deployment.assert_only_uploads_were_deployed().await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn replayed_older_version_changes_nothing() {
+        let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
+        let mut replayed = sign(deployment.fleet.server.dir(), &deployment.update());
+        deployment.replace().await;
+        // A valid but outdated update is acknowledged, like any redelivery.
+        assert_eq!(submit(&deployment, replayed.clone()).await, Ok(()));
+        Arc::make_mut(&mut replayed.update).version = Version(3);
+        assert_refused(&deployment, replayed, Refusal::BadSignature).await;
+        deployment.assert_only_uploads_were_deployed().await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn newcomer_catches_up_from_a_restarted_peer_while_the_server_is_down() {
-    let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
-    deployment.replace().await;
-    deployment.assert_only_uploads_were_deployed().await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn update_signed_for_another_cluster_of_the_same_name_is_rejected() {
+        let (deployment, other) = (Deployment::start(Fleet::cluster(0, &[])).await, tempfile::tempdir().unwrap());
+        cluster_command(other.path(), &["init"]);
+        assert_refused(&deployment, sign(other.path(), &renamed(&deployment.update())), Refusal::UnknownSigner).await;
+        deployment.assert_only_uploads_were_deployed().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn deletion_signed_by_a_peer_member_is_rejected() {
+        let deployment = Deployment::start(Fleet::cluster(0, &[])).await;
+        let deletion =
+            FileUpdate { version: Version(2), deleted: true, content: None, manifest: None, ..deployment.update() };
+        assert_refused(&deployment, sign(deployment.member.dir(), &deletion), Refusal::NotPublisher).await;
+        deployment.assert_only_uploads_were_deployed().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn revoked_publisher_cannot_backdate_an_update() {
+        let fleet = Fleet::cluster(0, &[]);
+        let publisher = fleet.enrol(&["--role", "api"]);
+        let deployment = Deployment::start(fleet).await;
+        let update = deployment.update();
+        let (current, backdated) = (sign(publisher.path(), &update), sign(publisher.path(), &renamed(&update)));
+        assert_eq!(submit(&deployment, current.clone()).await, Ok(()));
+
+        let id = pki::status(publisher.path()).unwrap().machine.to_string();
+        cluster_command(deployment.fleet.server.dir(), &["revoke", &id]);
+        eventually("the revocation arrives", async || submit(&deployment, current.clone()).await.is_err()).await;
+        assert_eq!(submit(&deployment, backdated).await, Err(Refusal::RevokedSigner.to_string()));
+        deployment.assert_only_uploads_were_deployed().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn newcomer_catches_up_from_a_restarted_peer_while_the_server_is_down() {
+        let mut deployment = Deployment::start(Fleet::cluster(0, &[])).await;
+        deployment.replace().await;
+        deployment.assert_only_uploads_were_deployed().await;
+    }
 }

@@ -56,15 +56,6 @@ pub(super) async fn recover(server: &Server) {
     assert!(recovery.status().is_success(), "{recovery:?}");
 }
 
-#[test]
-fn identities_and_members_are_preserved() {
-    for installation in RELEASES.into_iter().map(Installation::of) {
-        fsck(&installation);
-        assert_same_output(&installation, "server");
-        assert_same_output(&installation, "peer");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn server_keeps_accounts_files_history_and_shares() {
     for installation in [V0_1, V0_2].map(Installation::of) {
@@ -137,4 +128,17 @@ async fn rejoin(release: Release, expected_conditions: &[&str]) {
     assert!(server.process.terminate().success());
     fsck(&installation);
     assert_eq!(KEYS.map(|key| installation.read(key)), keys_before);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn identities_and_members_are_preserved() {
+        for installation in RELEASES.into_iter().map(Installation::of) {
+            fsck(&installation);
+            assert_same_output(&installation, "server");
+            assert_same_output(&installation, "peer");
+        }
+    }
 }

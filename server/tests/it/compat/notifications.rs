@@ -60,21 +60,25 @@ async fn deliver_and_continue(mut installation: Installation) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_directory_keeps_its_backlog_and_announcements() {
-    deliver_and_continue(Installation::of(V0_5)).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn database_dump_keeps_its_backlog_and_announcements() {
-    deliver_and_continue(postgres::load(V0_5)).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_directory_keeps_its_backlog_and_announcements() {
+        deliver_and_continue(Installation::of(V0_5)).await;
+    }
 
-/// A restored server forgets the machines' reports, and with them the absence of `mail`.
-#[tokio::test(flavor = "multi_thread")]
-async fn backup_keeps_its_backlog() {
-    let mut installation = with_restored_server(V0_5);
-    let mut receiver = Receiver::start(&mut installation).await;
-    let _server = installation.serve();
-    receiver.expect_backlog(&installation).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn database_dump_keeps_its_backlog_and_announcements() {
+        deliver_and_continue(postgres::load(V0_5)).await;
+    }
+
+    /// A restored server forgets the machines' reports, and with them the absence of `mail`.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn backup_keeps_its_backlog() {
+        let mut installation = with_restored_server(V0_5);
+        let mut receiver = Receiver::start(&mut installation).await;
+        let _server = installation.serve();
+        receiver.expect_backlog(&installation).await;
+    }
 }

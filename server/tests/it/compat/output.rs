@@ -58,13 +58,6 @@ fn first_value(installation: &Installation, args: &str) -> Value {
     value.unwrap_or_else(|| panic!("{args} printed nothing")).expect(args)
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn json_output_keeps_its_fields() {
-    for release in Release::having("output.txt") {
-        check_json_output(release).await;
-    }
-}
-
 async fn check_json_output(release: Release) {
     let mut installation = Installation::of(release);
     let (server, _peer) = installation.serve_and_deploy().await;
@@ -75,13 +68,6 @@ async fn check_json_output(release: Release) {
         add(&mut current, args, json_items("$", &first_value(&installation, args)));
     }
     snapshot.assert_nothing_removed(&current);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn other_listeners_keep_their_routes_and_fields() {
-    for release in Release::having("listeners.txt") {
-        check_listeners(release).await;
-    }
 }
 
 async fn check_listeners(release: Release) {
@@ -115,4 +101,22 @@ async fn check_listeners(release: Release) {
         }
     }
     snapshot.assert_nothing_removed(&current);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn json_output_keeps_its_fields() {
+        for release in Release::having("output.txt") {
+            check_json_output(release).await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn other_listeners_keep_their_routes_and_fields() {
+        for release in Release::having("listeners.txt") {
+            check_listeners(release).await;
+        }
+    }
 }

@@ -38,17 +38,21 @@ pub(super) fn load(release: Release) -> Installation {
     installation
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn host_keeps_its_catalogue_and_continues_it() {
-    let installation = load(V0_2);
-    // `database.json` names the address at which the fixture was written, so this also needs the variable.
-    assert!(installation.run("user list --data-dir server").contains("alice"));
+mod slow {
+    use super::*;
 
-    let server = installation.serve();
-    installation.assert_served_whole(&server).await;
-    let push = server.request("alice", Method::PUT, "/names/app.conf").body("version 3\n");
-    let pushed: Value = push.send().await.unwrap().json().await.unwrap();
-    assert_eq!(pushed["id"], installation.expected["files"]["app"], "{pushed}");
-    assert_eq!(pushed["version"], 3);
-    assert_eq!(server.get("alice", "/names/app.conf").await.text().await.unwrap(), "version 3\n");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn host_keeps_its_catalogue_and_continues_it() {
+        let installation = load(V0_2);
+        // `database.json` names the address at which the fixture was written, so this also needs the variable.
+        assert!(installation.run("user list --data-dir server").contains("alice"));
+
+        let server = installation.serve();
+        installation.assert_served_whole(&server).await;
+        let push = server.request("alice", Method::PUT, "/names/app.conf").body("version 3\n");
+        let pushed: Value = push.send().await.unwrap().json().await.unwrap();
+        assert_eq!(pushed["id"], installation.expected["files"]["app"], "{pushed}");
+        assert_eq!(pushed["version"], 3);
+        assert_eq!(server.get("alice", "/names/app.conf").await.text().await.unwrap(), "version 3\n");
+    }
 }

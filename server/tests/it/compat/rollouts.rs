@@ -41,52 +41,56 @@ async fn resume(installation: &Installation, server: &Server) {
     assert_eq!(installation.read("srv/password"), "correct horse\n");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_directories_open_whole_and_take_further_versions() {
-    let mut installation = Installation::of(V0_3);
-    let (server, _peer) = open(&mut installation).await;
-    resume(&installation, &server).await;
+mod slow {
+    use super::*;
 
-    // The shared path outlives the releases.
-    installation.run("rollback web/site --to 1 --wait 1m");
-    assert_eq!(installation.hooks(), ["check web/site 4", "reload web/site 4"]);
-    assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
-    assert_eq!(installation.read("srv/site/uploads/photo.txt"), "written by the service\n");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_directories_open_whole_and_take_further_versions() {
+        let mut installation = Installation::of(V0_3);
+        let (server, _peer) = open(&mut installation).await;
+        resume(&installation, &server).await;
 
-    // The name keeps its readers, which exclude the server's local peer.
-    let push = server.request("alice", Method::PUT, "/names/db/password").body("battery staple\n");
-    assert_eq!(push.send().await.unwrap().status(), 200);
-    installation.run("status alice/db/password --wait 1m");
-    assert_eq!(installation.read("srv/password"), "battery staple\n");
-    let blob = format!("contents/{}", blake3::hash(b"battery staple\n"));
-    assert!(installation.path("peer").join(&blob).exists());
-    assert!(!installation.path("server/peers/1").join(&blob).exists());
+        // The shared path outlives the releases.
+        installation.run("rollback web/site --to 1 --wait 1m");
+        assert_eq!(installation.hooks(), ["check web/site 4", "reload web/site 4"]);
+        assert_eq!(installation.read("srv/site/index.html"), "version 1\n");
+        assert_eq!(installation.read("srv/site/uploads/photo.txt"), "written by the service\n");
 
-    // A layered blob is the base of the next one.
-    let model = installation.read("export/alice/model.bin").replace("version 2", "version 3");
-    fs::write(installation.path("model.bin"), &model).unwrap();
-    installation.run("push model.bin --wait 1m");
-    assert!(installation.read("export/alice/model.bin") == model, "the export differs from the pushed file");
-    let layers = format!("contents/{}.layers", blake3::hash(model.as_bytes()));
-    for data_dir in ["server", "peer"] {
-        assert!(installation.path(data_dir).join(&layers).exists(), "the {data_dir} stores the version whole");
+        // The name keeps its readers, which exclude the server's local peer.
+        let push = server.request("alice", Method::PUT, "/names/db/password").body("battery staple\n");
+        assert_eq!(push.send().await.unwrap().status(), 200);
+        installation.run("status alice/db/password --wait 1m");
+        assert_eq!(installation.read("srv/password"), "battery staple\n");
+        let blob = format!("contents/{}", blake3::hash(b"battery staple\n"));
+        assert!(installation.path("peer").join(&blob).exists());
+        assert!(!installation.path("server/peers/1").join(&blob).exists());
+
+        // A layered blob is the base of the next one.
+        let model = installation.read("export/alice/model.bin").replace("version 2", "version 3");
+        fs::write(installation.path("model.bin"), &model).unwrap();
+        installation.run("push model.bin --wait 1m");
+        assert!(installation.read("export/alice/model.bin") == model, "the export differs from the pushed file");
+        let layers = format!("contents/{}.layers", blake3::hash(model.as_bytes()));
+        for data_dir in ["server", "peer"] {
+            assert!(installation.path(data_dir).join(&layers).exists(), "the {data_dir} stores the version whole");
+        }
+
+        assert_eq!(Snapshot::of(V0_3, "variables.txt").items("client"), ["XDG_CACHE_HOME"]);
+        assert!(installation.path("cache/grapevine").exists(), "XDG_CACHE_HOME has no effect");
     }
 
-    assert_eq!(Snapshot::of(V0_3, "variables.txt").items("client"), ["XDG_CACHE_HOME"]);
-    assert!(installation.path("cache/grapevine").exists(), "XDG_CACHE_HOME has no effect");
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn backup_opens_whole() {
+        let mut installation = with_restored_server(V0_3);
+        let (server, _peer) = open(&mut installation).await;
+        recover(&server).await;
+        resume(&installation, &server).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn backup_opens_whole() {
-    let mut installation = with_restored_server(V0_3);
-    let (server, _peer) = open(&mut installation).await;
-    recover(&server).await;
-    resume(&installation, &server).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn database_dump_opens_whole() {
-    let mut installation = postgres::load(V0_3);
-    let (server, _peer) = open(&mut installation).await;
-    resume(&installation, &server).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn database_dump_opens_whole() {
+        let mut installation = postgres::load(V0_3);
+        let (server, _peer) = open(&mut installation).await;
+        resume(&installation, &server).await;
+    }
 }

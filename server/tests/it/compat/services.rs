@@ -206,21 +206,6 @@ async fn open_and_continue(installation: Installation, is_restored: bool) {
     assert_eq!(fleet.steps("blog"), NO_STEPS);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_directories_open_whole_and_take_further_versions() {
-    open_and_continue(Installation::of(V0_5), false).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn backup_opens_whole() {
-    open_and_continue(with_restored_server(V0_5), true).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn database_dump_opens_whole() {
-    open_and_continue(postgres::load(V0_5), false).await;
-}
-
 /// Only the server's records say that `web-3` is drained, and that the rollback has failed on `web-2`.
 async fn wait_for_absent_machines(mut installation: Installation) {
     let (server, peer) = installation.serve_and_deploy().await;
@@ -239,59 +224,79 @@ async fn wait_for_absent_machines(mut installation: Installation) {
     assert_eq!(fleet.steps("wiki"), NO_STEPS);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn server_remembers_the_turn_and_the_halt_of_absent_machines() {
-    wait_for_absent_machines(Installation::of(V0_5)).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn database_dump_remembers_the_turn_and_the_halt_of_absent_machines() {
-    wait_for_absent_machines(postgres::load(V0_5)).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_directories_open_whole_and_take_further_versions() {
+        open_and_continue(Installation::of(V0_5), false).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn soak_continues_to_a_promotion() {
-    Fleet::start(Installation::of(V0_5)).await.finish_rollout().await;
-    Fleet::start(postgres::load(V0_5)).await.finish_rollout().await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn backup_opens_whole() {
+        open_and_continue(with_restored_server(V0_5), true).await;
+    }
 
-    let mut restored = Fleet::start(with_restored_server(V0_5)).await;
-    restored.start_machine("web-3").await;
-    recover(&restored.server).await;
-    restored.finish_rollout().await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn database_dump_opens_whole() {
+        open_and_continue(postgres::load(V0_5), false).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn candidate_that_fails_in_its_soak_reverts_to_the_retained_release() {
-    let fleet = Fleet::start(Installation::of(V0_5)).await;
-    fs::write(fleet.installation.path("srv/web-1/blog/broken"), "version 2\n").unwrap();
-    eventually("the rollout is aborted, and web-1 is back", async || {
-        let stages = fleet.get("blog/app", "stages").await;
-        stages["state"] == "aborted" && stages["settled"] == true
-    })
-    .await;
-    assert_eq!(fleet.steps("blog"), changes(&["web-1"]));
-    fleet.assert_serving(&["web-1", "web-2"], "blog", "app/page", 1);
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn server_remembers_the_turn_and_the_halt_of_absent_machines() {
+        wait_for_absent_machines(Installation::of(V0_5)).await;
+    }
 
-/// Only the machines' own records say that the rollback is rejected and halted, and that `mail` is drained.
-#[tokio::test(flavor = "multi_thread")]
-async fn machines_remember_their_state_without_a_server() {
-    let mut installation = Installation::of(V0_5);
-    // A machine of release 0.5.0 that knows of no halt waits up to two minutes for a server, which becomes 1.2 seconds.
-    installation.variables.push(timers_divided_by(100));
-    fs::remove_file(installation.path("srv/web-3/mail/stall-undrain")).unwrap();
+    #[tokio::test(flavor = "multi_thread")]
+    async fn database_dump_remembers_the_turn_and_the_halt_of_absent_machines() {
+        wait_for_absent_machines(postgres::load(V0_5)).await;
+    }
 
-    // The second start reads what the first has stored.
-    for _ in 0..2 {
-        let first = installation.start("peer --config web-2.toml");
-        let flags = format!("--peer {} --ops-listen 127.0.0.1:0", logged_address(&first, LISTENING));
-        let others = ["peer", "web-3"].map(|name| installation.start(&format!("peer --config {name}.toml {flags}")));
-        wait_until_ready(&others[0]).await;
-        eventually("mail is undrained", async || !installation.path("srv/web-3/mail/drained").exists()).await;
-        tokio::time::sleep(Duration::from_secs(3)).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn soak_continues_to_a_promotion() {
+        Fleet::start(Installation::of(V0_5)).await.finish_rollout().await;
+        Fleet::start(postgres::load(V0_5)).await.finish_rollout().await;
 
-        assert_eq!(steps(&installation, "shop"), NO_STEPS);
-        assert_eq!(steps(&installation, "wiki"), NO_STEPS);
-        assert_eq!(steps(&installation, "mail"), ["web-3 undrain"]);
+        let mut restored = Fleet::start(with_restored_server(V0_5)).await;
+        restored.start_machine("web-3").await;
+        recover(&restored.server).await;
+        restored.finish_rollout().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn candidate_that_fails_in_its_soak_reverts_to_the_retained_release() {
+        let fleet = Fleet::start(Installation::of(V0_5)).await;
+        fs::write(fleet.installation.path("srv/web-1/blog/broken"), "version 2\n").unwrap();
+        eventually("the rollout is aborted, and web-1 is back", async || {
+            let stages = fleet.get("blog/app", "stages").await;
+            stages["state"] == "aborted" && stages["settled"] == true
+        })
+        .await;
+        assert_eq!(fleet.steps("blog"), changes(&["web-1"]));
+        fleet.assert_serving(&["web-1", "web-2"], "blog", "app/page", 1);
+    }
+
+    /// Only the machines' own records say that the rollback is rejected and halted, and that `mail` is drained.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn machines_remember_their_state_without_a_server() {
+        let mut installation = Installation::of(V0_5);
+        // A machine of release 0.5.0 that knows of no halt waits up to two minutes for a server, which becomes 1.2 seconds.
+        installation.variables.push(timers_divided_by(100));
+        fs::remove_file(installation.path("srv/web-3/mail/stall-undrain")).unwrap();
+
+        // The second start reads what the first has stored.
+        for _ in 0..2 {
+            let first = installation.start("peer --config web-2.toml");
+            let flags = format!("--peer {} --ops-listen 127.0.0.1:0", logged_address(&first, LISTENING));
+            let others =
+                ["peer", "web-3"].map(|name| installation.start(&format!("peer --config {name}.toml {flags}")));
+            wait_until_ready(&others[0]).await;
+            eventually("mail is undrained", async || !installation.path("srv/web-3/mail/drained").exists()).await;
+            tokio::time::sleep(Duration::from_secs(3)).await;
+
+            assert_eq!(steps(&installation, "shop"), NO_STEPS);
+            assert_eq!(steps(&installation, "wiki"), NO_STEPS);
+            assert_eq!(steps(&installation, "mail"), ["web-3 undrain"]);
+        }
     }
 }

@@ -74,38 +74,42 @@ async fn resume(installation: &Installation, server: &Server) {
     assert!(held.terminate().success());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_directories_open_whole_and_take_further_versions() {
-    let mut installation = Installation::of(V0_4);
-    // This peer has version 2 and reaches no server, so only its own record of the hold keeps it on version 1.
-    let alone = installation.start("peer --config held.toml");
-    alone.wait_for_log(LISTENING);
-    let (server, _peer) = open(&mut installation).await;
-    assert!(alone.terminate().success());
-    resume(&installation, &server).await;
+mod slow {
+    use super::*;
 
-    // The release still shares the placed file, which is then the base of the next version.
-    assert_eq!(fs::metadata(installation.path("srv/model.bin")).unwrap().nlink(), 2);
-    let model = installation.read("srv/model.bin").replace("version 1", "version 2");
-    fs::write(installation.path("model.bin"), &model).unwrap();
-    installation.run("push model.bin --wait 1m");
-    assert!(installation.read("srv/model.bin") == model, "the release differs from the pushed file");
-    // The two names have the same `reload`, so they are one service with one drain.
-    let hooks = ["check model.bin 2", "drain web/site 1", "reload model.bin 2", "undrain web/site 1"];
-    assert_eq!(installation.hooks()[REVERT.len()..], hooks);
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_directories_open_whole_and_take_further_versions() {
+        let mut installation = Installation::of(V0_4);
+        // This peer has version 2 and reaches no server, so only its own record of the hold keeps it on version 1.
+        let alone = installation.start("peer --config held.toml");
+        alone.wait_for_log(LISTENING);
+        let (server, _peer) = open(&mut installation).await;
+        assert!(alone.terminate().success());
+        resume(&installation, &server).await;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn backup_opens_whole() {
-    let mut installation = with_restored_server(V0_4);
-    let (server, _peer) = open(&mut installation).await;
-    recover(&server).await;
-    resume(&installation, &server).await;
-}
+        // The release still shares the placed file, which is then the base of the next version.
+        assert_eq!(fs::metadata(installation.path("srv/model.bin")).unwrap().nlink(), 2);
+        let model = installation.read("srv/model.bin").replace("version 1", "version 2");
+        fs::write(installation.path("model.bin"), &model).unwrap();
+        installation.run("push model.bin --wait 1m");
+        assert!(installation.read("srv/model.bin") == model, "the release differs from the pushed file");
+        // The two names have the same `reload`, so they are one service with one drain.
+        let hooks = ["check model.bin 2", "drain web/site 1", "reload model.bin 2", "undrain web/site 1"];
+        assert_eq!(installation.hooks()[REVERT.len()..], hooks);
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn database_dump_opens_whole() {
-    let mut installation = postgres::load(V0_4);
-    let (server, _peer) = open(&mut installation).await;
-    resume(&installation, &server).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn backup_opens_whole() {
+        let mut installation = with_restored_server(V0_4);
+        let (server, _peer) = open(&mut installation).await;
+        recover(&server).await;
+        resume(&installation, &server).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn database_dump_opens_whole() {
+        let mut installation = postgres::load(V0_4);
+        let (server, _peer) = open(&mut installation).await;
+        resume(&installation, &server).await;
+    }
 }

@@ -101,22 +101,6 @@ async fn empty_readers_never_publish_a_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn name_that_another_server_deleted_stays_confidential() {
-    let first = Fleet::cluster(0, &[]);
-    let second = first.second_server();
-    let _reader = first.new_machine("db").labels("role=db").start().await;
-    second.server.process().wait_for_log("[P2P] connected ");
-    let workspace = Workspace::new(&first);
-    workspace.write("key", KEY);
-    let file: FileOut = workspace.json("push key --readers role=db");
-    second.server.process().wait_for_log(&file.id);
-    workspace.run("rm key");
-    let push = format!("push key --readers role=db --url {}", second.url);
-    eventually("the deletion has arrived", async || workspace.command(&push).output().unwrap().status.success()).await;
-    assert!(workspace.run(&format!("policy key --url {}", second.url)).contains("role=db"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn client_keeps_a_secret_out_of_logs_and_from_other_users() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
@@ -131,4 +115,25 @@ async fn client_keeps_a_secret_out_of_logs_and_from_other_users() {
     }
     workspace.run("pull key copy");
     assert_eq!(workspace.path("copy").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn name_that_another_server_deleted_stays_confidential() {
+        let first = Fleet::cluster(0, &[]);
+        let second = first.second_server();
+        let _reader = first.new_machine("db").labels("role=db").start().await;
+        second.server.process().wait_for_log("[P2P] connected ");
+        let workspace = Workspace::new(&first);
+        workspace.write("key", KEY);
+        let file: FileOut = workspace.json("push key --readers role=db");
+        second.server.process().wait_for_log(&file.id);
+        workspace.run("rm key");
+        let push = format!("push key --readers role=db --url {}", second.url);
+        eventually("the deletion has arrived", async || workspace.command(&push).output().unwrap().status.success())
+            .await;
+        assert!(workspace.run(&format!("policy key --url {}", second.url)).contains("role=db"));
+    }
 }

@@ -88,50 +88,6 @@ fn chunk_request(request: u32, manifest: ManifestHash, first: u32, count: u32) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_input_on_content_connections_is_rejected() {
-    let fleet = Fleet::open(1, &[]);
-    let addr = SocketAddr::from(([127, 0, 0, 1], fleet.origin_port().await));
-    let file = fleet.upload("a", &random_bytes(1, 1 << 20)).await;
-
-    let mut other = ContentClient::dial(addr, "others", CLIENT_ID).await;
-    assert!(matches!(other.receive().await, Some(ContentMessage::Goodbye { .. })));
-    other.wait_for_close().await;
-
-    let mut guest = ContentClient::connect(addr).await;
-    guest.send(&chunk_request(1, UNKNOWN_MANIFEST, 0, 1)).await;
-    assert_eq!(guest.receive().await, Some(ContentMessage::Refused { request: 1, why: Refusal::Lacks }));
-    guest.send(&ContentMessage::Interest { manifest: UNKNOWN_MANIFEST }).await;
-    let nothing = ContentMessage::Have { manifest: UNKNOWN_MANIFEST, held: Held::Runs(Vec::new()) };
-    assert_eq!(guest.receive().await, Some(nothing));
-    guest.send(&ContentMessage::Unknown { kind: 99, len_bytes: 0 }).await;
-    guest.send(&chunk_request(2, UNKNOWN_MANIFEST, 0, 1)).await;
-    assert_eq!(guest.receive().await, Some(ContentMessage::Refused { request: 2, why: Refusal::Lacks }));
-
-    // An oversized frame.
-    guest.stream.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
-    guest.wait_for_close().await;
-
-    let mut giver = ContentClient::connect(addr).await;
-    giver.send(&ContentMessage::Chunks { len_bytes: 100, request: 5, chunks: Run { first: 0, count: 1 } }).await;
-    giver.wait_for_close().await;
-
-    let mut curious = ContentClient::connect(addr).await;
-    for number in 0..=MAX_INTERESTS {
-        let manifest = ManifestHash(*blake3::hash(&number.to_be_bytes()).as_bytes());
-        curious.send(&ContentMessage::Interest { manifest }).await;
-    }
-    curious.wait_for_close().await;
-
-    let mut silent = TcpStream::connect(addr).await.unwrap();
-    silent.write_all(&[FIRST_BYTE]).await.unwrap();
-    let mut end = [0];
-    let ended = timeout(TIMEOUT, silent.read(&mut end)).await.expect("the idle connection was not closed");
-    assert_eq!(ended.unwrap_or(0), 0);
-
-    crate::content::wait_for_replicas(&fleet, 1, &file.id).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn false_corruption_report_does_not_remove_a_blob() {
     let fleet = Fleet::open(1, &["--own-copies"]);
     let bytes = random_bytes(1, 1 << 20);
@@ -246,4 +202,52 @@ async fn window_is_large_only_if_both_sides_announce_it() {
     };
     assert_eq!(ask(0).await, ContentMessage::Refused { request: 1, why: Refusal::NotAllowed });
     assert!(matches!(ask(HAS_LARGE_WINDOW).await, ContentMessage::Chunks { .. }));
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn bad_input_on_content_connections_is_rejected() {
+        let fleet = Fleet::open(1, &[]);
+        let addr = SocketAddr::from(([127, 0, 0, 1], fleet.origin_port().await));
+        let file = fleet.upload("a", &random_bytes(1, 1 << 20)).await;
+
+        let mut other = ContentClient::dial(addr, "others", CLIENT_ID).await;
+        assert!(matches!(other.receive().await, Some(ContentMessage::Goodbye { .. })));
+        other.wait_for_close().await;
+
+        let mut guest = ContentClient::connect(addr).await;
+        guest.send(&chunk_request(1, UNKNOWN_MANIFEST, 0, 1)).await;
+        assert_eq!(guest.receive().await, Some(ContentMessage::Refused { request: 1, why: Refusal::Lacks }));
+        guest.send(&ContentMessage::Interest { manifest: UNKNOWN_MANIFEST }).await;
+        let nothing = ContentMessage::Have { manifest: UNKNOWN_MANIFEST, held: Held::Runs(Vec::new()) };
+        assert_eq!(guest.receive().await, Some(nothing));
+        guest.send(&ContentMessage::Unknown { kind: 99, len_bytes: 0 }).await;
+        guest.send(&chunk_request(2, UNKNOWN_MANIFEST, 0, 1)).await;
+        assert_eq!(guest.receive().await, Some(ContentMessage::Refused { request: 2, why: Refusal::Lacks }));
+
+        // An oversized frame.
+        guest.stream.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
+        guest.wait_for_close().await;
+
+        let mut giver = ContentClient::connect(addr).await;
+        giver.send(&ContentMessage::Chunks { len_bytes: 100, request: 5, chunks: Run { first: 0, count: 1 } }).await;
+        giver.wait_for_close().await;
+
+        let mut curious = ContentClient::connect(addr).await;
+        for number in 0..=MAX_INTERESTS {
+            let manifest = ManifestHash(*blake3::hash(&number.to_be_bytes()).as_bytes());
+            curious.send(&ContentMessage::Interest { manifest }).await;
+        }
+        curious.wait_for_close().await;
+
+        let mut silent = TcpStream::connect(addr).await.unwrap();
+        silent.write_all(&[FIRST_BYTE]).await.unwrap();
+        let mut end = [0];
+        let ended = timeout(TIMEOUT, silent.read(&mut end)).await.expect("the idle connection was not closed");
+        assert_eq!(ended.unwrap_or(0), 0);
+
+        crate::content::wait_for_replicas(&fleet, 1, &file.id).await;
+    }
 }

@@ -74,20 +74,6 @@ async fn export_directory_is_locked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corrupt_blob_is_refetched_before_export() {
-    let fleet = Fleet::open(0, &[]);
-    let (mut peer, dir) = exporting(&fleet).await;
-    let file = fleet.upload("a", b"one").await;
-    wait_for_content(&dir.path().join("alice/a"), b"one").await;
-    peer.kill();
-    fs::write(peer.blob_path(&file), b"two").unwrap();
-    fs::remove_dir_all(dir.path().join("alice")).unwrap();
-    peer.restart();
-    peer.process().wait_for_log("is corrupt and will be downloaded again");
-    wait_for_content(&dir.path().join("alice/a"), b"one").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn export_does_not_follow_symlinks_and_disambiguates_names() {
     let fleet = Fleet::open(0, &[]);
     let (_peer, dir) = exporting(&fleet).await;
@@ -104,26 +90,44 @@ async fn export_does_not_follow_symlinks_and_disambiguates_names() {
     wait_for_content(&dir.path().join("alice/Notes.txt"), b"one").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn hook_runs_once_per_version_and_retries_on_failure() {
-    let fleet = Fleet::open(0, &[]);
-    let dir = tempfile::tempdir().unwrap();
-    let (program, log) = (dir.path().join("reload"), dir.path().join("log"));
-    // The hook fails on its first run. Shell syntax in a file name must not be interpreted.
-    let script = format!(
-        "#!/bin/sh\nprintf '%s|%s|%s\\n' \"$2\" \"$3\" \"$(cat \"$GRAPEVINE_PATH\")\" >> '{log}'\n[ \"$(wc -l < '{log}')\" -gt 1 ]\n",
-        log = log.display()
-    );
-    write_script(&program, script);
-    let flags = ["--on-held", program.to_str().unwrap(), "--on-held-limit", "30"];
-    let mut peer = Node::join(&[fleet.origin_port().await], &flags);
-    let name = "$(reboot); a";
-    let file = fleet.upload(name, b"one").await;
-    let first = format!("1|{name}|one\n").repeat(2);
-    wait_for_content(&log, first.as_bytes()).await;
-    peer.process().wait_for_log("ran hook");
-    peer.kill();
-    peer.restart();
-    fleet.put(&file.id, 1, "a", b"two").await;
-    wait_for_content(&log, format!("{first}2|a|two\n").as_bytes()).await;
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn corrupt_blob_is_refetched_before_export() {
+        let fleet = Fleet::open(0, &[]);
+        let (mut peer, dir) = exporting(&fleet).await;
+        let file = fleet.upload("a", b"one").await;
+        wait_for_content(&dir.path().join("alice/a"), b"one").await;
+        peer.kill();
+        fs::write(peer.blob_path(&file), b"two").unwrap();
+        fs::remove_dir_all(dir.path().join("alice")).unwrap();
+        peer.restart();
+        peer.process().wait_for_log("is corrupt and will be downloaded again");
+        wait_for_content(&dir.path().join("alice/a"), b"one").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hook_runs_once_per_version_and_retries_on_failure() {
+        let fleet = Fleet::open(0, &[]);
+        let dir = tempfile::tempdir().unwrap();
+        let (program, log) = (dir.path().join("reload"), dir.path().join("log"));
+        // The hook fails on its first run. Shell syntax in a file name must not be interpreted.
+        let script = format!(
+            "#!/bin/sh\nprintf '%s|%s|%s\\n' \"$2\" \"$3\" \"$(cat \"$GRAPEVINE_PATH\")\" >> '{log}'\n[ \"$(wc -l < '{log}')\" -gt 1 ]\n",
+            log = log.display()
+        );
+        write_script(&program, script);
+        let flags = ["--on-held", program.to_str().unwrap(), "--on-held-limit", "30"];
+        let mut peer = Node::join(&[fleet.origin_port().await], &flags);
+        let name = "$(reboot); a";
+        let file = fleet.upload(name, b"one").await;
+        let first = format!("1|{name}|one\n").repeat(2);
+        wait_for_content(&log, first.as_bytes()).await;
+        peer.process().wait_for_log("ran hook");
+        peer.kill();
+        peer.restart();
+        fleet.put(&file.id, 1, "a", b"two").await;
+        wait_for_content(&log, format!("{first}2|a|two\n").as_bytes()).await;
+    }
 }

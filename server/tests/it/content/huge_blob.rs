@@ -82,19 +82,23 @@ impl MockSource {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn maximum_chunk_count_uses_bounded_memory() {
-    let peer = Node::join(&[], &[]);
-    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port));
-    let source = MockSource::new();
-    let before = peer.process().memory_kib();
-    let mut guest = ContentClient::connect(addr).await;
-    let mut client = PeerClient::client(addr).await;
-    let update = source.update().into();
-    client.send(&PeerMessage::Submit { request: 0, update, content_at: None }).await;
-    client.wait_for_accepted(1).await;
-    source.serve(&mut guest).await;
-    let rise = peer.process().memory_kib() - before;
-    println!("{MAX_CHUNKS} chunks: memory grew by {rise} KiB");
-    assert!(rise < 64 * 1024, "{rise} KiB");
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn maximum_chunk_count_uses_bounded_memory() {
+        let peer = Node::join(&[], &[]);
+        let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, peer.port));
+        let source = MockSource::new();
+        let before = peer.process().memory_kib();
+        let mut guest = ContentClient::connect(addr).await;
+        let mut client = PeerClient::client(addr).await;
+        let update = source.update().into();
+        client.send(&PeerMessage::Submit { request: 0, update, content_at: None }).await;
+        client.wait_for_accepted(1).await;
+        source.serve(&mut guest).await;
+        let rise = peer.process().memory_kib() - before;
+        println!("{MAX_CHUNKS} chunks: memory grew by {rise} KiB");
+        assert!(rise < 64 * 1024, "{rise} KiB");
+    }
 }

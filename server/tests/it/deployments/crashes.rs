@@ -25,25 +25,6 @@ async fn kill_during(site: &mut Site, step: &str, page: &str) {
 }
 
 #[tokio::test]
-async fn interrupted_check_and_reload_are_repeated() {
-    let mut site = Site::start("", &[]).await;
-    site.push("a", 0);
-    kill_during(&mut site, "check", "b").await;
-    assert_eq!(site.live_page(), "a");
-    site.web.restart();
-    site.push("b", 0);
-    assert_eq!(site.take_hook_runs(), ["check b a", "reload b b"]);
-
-    kill_during(&mut site, "reload", "c").await;
-    // The reload is owed even if the name is gone.
-    site.workspace.run("rm site");
-    site.web.restart();
-    site.web.process().wait_for_log("v3 is live");
-    assert_eq!(site.take_hook_runs(), ["reload c c"]);
-    eventually("the leftovers are deleted", async || site.releases() == ["v2", "v3"]).await;
-}
-
-#[tokio::test]
 async fn reload_that_outlives_the_peer_finishes_before_the_next() {
     let mut site = Site::start("", &[]).await;
     site.workspace.write("hold-reload", "");
@@ -140,46 +121,69 @@ fn retained(site: &Site) -> Vec<String> {
     releases.map(|release| format!("srv/.live.releases/{}", release.dir)).collect()
 }
 
-#[tokio::test]
-async fn live_tree_is_complete_after_a_kill_at_any_time() {
-    const FILES: usize = 300;
-    /// The kills are spread over this time after the release's directory appears.
-    const WINDOW: Duration = Duration::from_millis(80);
-    // `make soak` sets a larger number.
-    let kills: u32 = std::env::var("GRAPEVINE_KILLS").map_or(6, |kills| kills.parse().unwrap());
-    let (mut site, mut rng) = (Site::start("", &[]).await, Rng::from_seed(7));
-    let write = |site: &Site, round: u32| {
-        let names = (1..FILES).map(|number| format!("site/{}/{number}", number % 10));
-        names.chain(["site/page".to_owned()]).for_each(|name| site.workspace.write(&name, round.to_string()));
-    };
-    let assert_complete = |site: &Site, dir: &str| {
-        let page = site.workspace.read(&format!("{dir}/page"));
-        let is_same = |number: usize| site.workspace.read(&format!("{dir}/{}/{number}", number % 10)) == page;
-        assert!(!page.is_empty() && (1..FILES).all(is_same), "mixed or partial release {page:?}");
-    };
-    write(&site, 0);
-    site.push("0", 0);
-    for round in 1..=kills {
-        write(&site, round);
-        site.workspace.run("push site");
-        let release = format!("v{}", round + 1);
-        let deadline = Instant::now() + TIMEOUT;
-        while !site.releases().contains(&release) {
-            assert!(Instant::now() < deadline, "{release} was not unpacked");
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        tokio::time::sleep(rng.duration(WINDOW * (round - 1) / kills, WINDOW * round / kills)).await;
-        site.web.kill();
-        assert_complete(&site, "srv/live");
-        site.web.restart();
-    }
-    site.push(&kills.to_string(), 0);
-    assert_complete(&site, "srv/live");
-    assert_eq!(site.take_hook_runs().last().unwrap(), &format!("reload {kills} {kills}"));
+mod slow {
+    use super::*;
 
-    let retained = retained(&site);
-    eventually("partial releases are deleted", async || site.releases().len() == retained.len()).await;
-    for dir in &retained {
-        assert_complete(&site, dir);
+    #[tokio::test]
+    async fn interrupted_check_and_reload_are_repeated() {
+        let mut site = Site::start("", &[]).await;
+        site.push("a", 0);
+        kill_during(&mut site, "check", "b").await;
+        assert_eq!(site.live_page(), "a");
+        site.web.restart();
+        site.push("b", 0);
+        assert_eq!(site.take_hook_runs(), ["check b a", "reload b b"]);
+
+        kill_during(&mut site, "reload", "c").await;
+        // The reload is owed even if the name is gone.
+        site.workspace.run("rm site");
+        site.web.restart();
+        site.web.process().wait_for_log("v3 is live");
+        assert_eq!(site.take_hook_runs(), ["reload c c"]);
+        eventually("the leftovers are deleted", async || site.releases() == ["v2", "v3"]).await;
+    }
+
+    #[tokio::test]
+    async fn live_tree_is_complete_after_a_kill_at_any_time() {
+        const FILES: usize = 300;
+        /// The kills are spread over this time after the release's directory appears.
+        const WINDOW: Duration = Duration::from_millis(80);
+        // `make soak` sets a larger number.
+        let kills: u32 = std::env::var("GRAPEVINE_KILLS").map_or(6, |kills| kills.parse().unwrap());
+        let (mut site, mut rng) = (Site::start("", &[]).await, Rng::from_seed(7));
+        let write = |site: &Site, round: u32| {
+            let names = (1..FILES).map(|number| format!("site/{}/{number}", number % 10));
+            names.chain(["site/page".to_owned()]).for_each(|name| site.workspace.write(&name, round.to_string()));
+        };
+        let assert_complete = |site: &Site, dir: &str| {
+            let page = site.workspace.read(&format!("{dir}/page"));
+            let is_same = |number: usize| site.workspace.read(&format!("{dir}/{}/{number}", number % 10)) == page;
+            assert!(!page.is_empty() && (1..FILES).all(is_same), "mixed or partial release {page:?}");
+        };
+        write(&site, 0);
+        site.push("0", 0);
+        for round in 1..=kills {
+            write(&site, round);
+            site.workspace.run("push site");
+            let release = format!("v{}", round + 1);
+            let deadline = Instant::now() + TIMEOUT;
+            while !site.releases().contains(&release) {
+                assert!(Instant::now() < deadline, "{release} was not unpacked");
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            tokio::time::sleep(rng.duration(WINDOW * (round - 1) / kills, WINDOW * round / kills)).await;
+            site.web.kill();
+            assert_complete(&site, "srv/live");
+            site.web.restart();
+        }
+        site.push(&kills.to_string(), 0);
+        assert_complete(&site, "srv/live");
+        assert_eq!(site.take_hook_runs().last().unwrap(), &format!("reload {kills} {kills}"));
+
+        let retained = retained(&site);
+        eventually("partial releases are deleted", async || site.releases().len() == retained.len()).await;
+        for dir in &retained {
+            assert_complete(&site, dir);
+        }
     }
 }

@@ -63,57 +63,67 @@ pub(crate) async fn live_versions_outlast_retention_and_restarts(writer: &mut Fl
     assert!(retained().iter().all(|(version, _)| *version > 20), "{:?}", retained());
 }
 
-#[tokio::test]
-async fn live_versions_are_stored_in_the_embedded_catalogue() {
-    live_versions_outlast_retention_and_restarts(&mut Fleet::cluster(0, &["--keep-versions", "2"]), None).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test]
-async fn same_push_retries_a_failed_reload_but_a_restart_does_not() {
-    let [ops] = free_ports().map(|port| format!("127.0.0.1:{port}"));
-    let mut site = Site::start("", &["--ops-listen", &ops]).await;
-    site.push("a", 0);
-    site.workspace.write("reject-b", "");
-    site.push("b", 1);
-    site.take_hook_runs();
-
-    site.web.stop();
-    site.web.restart();
-    site.web.process().wait_for_log("waiting for a push");
-    let is_ready = async || reqwest::get(format!("http://{ops}/ready")).await.unwrap().status() == StatusCode::OK;
-    eventually("the peer is ready with its live release", is_ready).await;
-    assert_eq!(site.take_hook_runs(), [""; 0]);
-
-    fs::remove_file(site.workspace.path("reject-b")).unwrap();
-    eventually("the failure is reported", async || site.workspace.expect(1, "status site").stdout.contains("failed"))
-        .await;
-    assert_eq!(site.push("b", 0), "site v2: 1 of 1 machine done\n");
-    assert_eq!(site.take_hook_runs(), ["check b a", "reload b b"]);
-}
-
-#[tokio::test]
-async fn push_and_status_print_one_report_that_shows_a_mistyped_name() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let mut peers = Vec::new();
-    for (machine, name) in [("web-1", "alice/site"), ("web-2", "alice/site"), ("web-3", "alice/sight")] {
-        peers.push(checking_peer(&fleet, &workspace, machine, name).await);
+    #[tokio::test]
+    async fn live_versions_are_stored_in_the_embedded_catalogue() {
+        live_versions_outlast_retention_and_restarts(&mut Fleet::cluster(0, &["--keep-versions", "2"]), None).await;
     }
-    peers[2].process().wait_for_log("alice/sight has not been published");
-    workspace.write("site/page", "good");
-    let few = workspace.expect(3, "push site --wait 1s --min 10");
-    assert!(few.stderr.contains("error: --min 10 cannot be met with 2 machines expected"), "{few:?}");
-    workspace.run("status site --wait 1m");
-    let conditions = async || fleet.machines().await.iter().map(|machine| machine.conditions.len()).collect::<Vec<_>>();
-    eventually("only the typo remains", async || conditions().await == [0, 0, 1]).await;
-    assert!(workspace.run("machines").contains("web-3: alice/sight has not been published\n"));
 
-    workspace.write("site/page", "bad");
-    let report = workspace.expect(1, "push site --wait 1m").stdout;
-    let lines: Vec<_> = report.lines().collect();
-    assert_eq!(lines[0], "site v2: 0 of 2 machines done, 2 failed, 1 skipped");
-    assert_eq!(lines[1], "  web-1, web-2  failed   check: page is not good (still on v1)");
-    assert!(lines[2].starts_with("      | the check failed with exit status: 1"), "{report}");
-    assert!(lines[3].starts_with("  web-3         skipped  deploys a name that has not been published"), "{report}");
-    assert_eq!((lines.len(), &report), (4, &workspace.expect(1, "status site").stdout));
+    #[tokio::test]
+    async fn same_push_retries_a_failed_reload_but_a_restart_does_not() {
+        let [ops] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+        let mut site = Site::start("", &["--ops-listen", &ops]).await;
+        site.push("a", 0);
+        site.workspace.write("reject-b", "");
+        site.push("b", 1);
+        site.take_hook_runs();
+
+        site.web.stop();
+        site.web.restart();
+        site.web.process().wait_for_log("waiting for a push");
+        let is_ready = async || reqwest::get(format!("http://{ops}/ready")).await.unwrap().status() == StatusCode::OK;
+        eventually("the peer is ready with its live release", is_ready).await;
+        assert_eq!(site.take_hook_runs(), [""; 0]);
+
+        fs::remove_file(site.workspace.path("reject-b")).unwrap();
+        eventually("the failure is reported", async || {
+            site.workspace.expect(1, "status site").stdout.contains("failed")
+        })
+        .await;
+        assert_eq!(site.push("b", 0), "site v2: 1 of 1 machine done\n");
+        assert_eq!(site.take_hook_runs(), ["check b a", "reload b b"]);
+    }
+
+    #[tokio::test]
+    async fn push_and_status_print_one_report_that_shows_a_mistyped_name() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let mut peers = Vec::new();
+        for (machine, name) in [("web-1", "alice/site"), ("web-2", "alice/site"), ("web-3", "alice/sight")] {
+            peers.push(checking_peer(&fleet, &workspace, machine, name).await);
+        }
+        peers[2].process().wait_for_log("alice/sight has not been published");
+        workspace.write("site/page", "good");
+        let few = workspace.expect(3, "push site --wait 1s --min 10");
+        assert!(few.stderr.contains("error: --min 10 cannot be met with 2 machines expected"), "{few:?}");
+        workspace.run("status site --wait 1m");
+        let conditions =
+            async || fleet.machines().await.iter().map(|machine| machine.conditions.len()).collect::<Vec<_>>();
+        eventually("only the typo remains", async || conditions().await == [0, 0, 1]).await;
+        assert!(workspace.run("machines").contains("web-3: alice/sight has not been published\n"));
+
+        workspace.write("site/page", "bad");
+        let report = workspace.expect(1, "push site --wait 1m").stdout;
+        let lines: Vec<_> = report.lines().collect();
+        assert_eq!(lines[0], "site v2: 0 of 2 machines done, 2 failed, 1 skipped");
+        assert_eq!(lines[1], "  web-1, web-2  failed   check: page is not good (still on v1)");
+        assert!(lines[2].starts_with("      | the check failed with exit status: 1"), "{report}");
+        assert!(
+            lines[3].starts_with("  web-3         skipped  deploys a name that has not been published"),
+            "{report}"
+        );
+        assert_eq!((lines.len(), &report), (4, &workspace.expect(1, "status site").stdout));
+    }
 }

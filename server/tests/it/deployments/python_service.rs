@@ -75,67 +75,77 @@ impl Machine {
     }
 }
 
-#[tokio::test]
-async fn service_is_reloaded_only_by_good_releases_and_keeps_its_uploads() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    write_script(workspace.path("restart"), RESTART);
-    for (path, text) in [("app/app.py", APP), ("app/access.log", ""), ("app/uploads/0", "")] {
-        workspace.write(path, text);
-    }
-    let venv = workspace.path("app/.venv");
-    assert!(
-        Command::new(program("python3")).args(["-m", "venv", "--without-pip"]).arg(&venv).status().unwrap().success()
-    );
-    let module = venv.join("lib").read_dir().unwrap().next().unwrap().unwrap().path().join("site-packages/greeting.py");
-    let push = |code: &str, status| {
-        fs::write(&module, code).unwrap();
-        workspace.expect(status, "push app --wait 1m").stdout
-    };
-    let mut machines =
-        [Machine::start(&fleet, &workspace, "web-1").await, Machine::start(&fleet, &workspace, "web-2").await];
-    let upload = async |machines: &[Machine], name: &str, expected: &str| {
-        for machine in machines {
-            assert_eq!(machine.upload(name).await, expected);
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn service_is_reloaded_only_by_good_releases_and_keeps_its_uploads() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        write_script(workspace.path("restart"), RESTART);
+        for (path, text) in [("app/app.py", APP), ("app/access.log", ""), ("app/uploads/0", "")] {
+            workspace.write(path, text);
         }
-    };
-    push("TEXT = 'one'", 0);
-    upload(&machines, "1", "one 0 1").await;
+        let venv = workspace.path("app/.venv");
+        assert!(
+            Command::new(program("python3"))
+                .args(["-m", "venv", "--without-pip"])
+                .arg(&venv)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let module =
+            venv.join("lib").read_dir().unwrap().next().unwrap().unwrap().path().join("site-packages/greeting.py");
+        let push = |code: &str, status| {
+            fs::write(&module, code).unwrap();
+            workspace.expect(status, "push app --wait 1m").stdout
+        };
+        let mut machines =
+            [Machine::start(&fleet, &workspace, "web-1").await, Machine::start(&fleet, &workspace, "web-2").await];
+        let upload = async |machines: &[Machine], name: &str, expected: &str| {
+            for machine in machines {
+                assert_eq!(machine.upload(name).await, expected);
+            }
+        };
+        push("TEXT = 'one'", 0);
+        upload(&machines, "1", "one 0 1").await;
 
-    // Release 0.2.0 has no `shared` key and writes no inventories, so this is the state that an upgrade finds.
-    for machine in &mut machines {
-        machine.peer.stop();
-        let releases = workspace.path(machine.name).join(".live.releases").read_dir().unwrap();
-        let files = releases.map(|entry| entry.unwrap().path());
-        files
-            .filter(|path| path.extension().is_some_and(|end| end == "inventory"))
-            .for_each(|path| fs::remove_file(path).unwrap());
-        let config = format!("{}/peer.toml", machine.name);
-        workspace.write(&config, workspace.read(&config) + "shared = ['uploads']\n");
-        machine.peer.restart();
-        machine.peer.process().wait_for_log("alice/app has 1 file modified or deleted locally (access.log)");
-    }
-    upload(&machines, "2", "one 0 1 2").await;
-    push("TEXT = 'two'", 0);
-    upload(&machines, "3", "two 0 1 2 3").await;
+        // Release 0.2.0 has no `shared` key and writes no inventories, so this is the state that an upgrade finds.
+        for machine in &mut machines {
+            machine.peer.stop();
+            let releases = workspace.path(machine.name).join(".live.releases").read_dir().unwrap();
+            let files = releases.map(|entry| entry.unwrap().path());
+            files
+                .filter(|path| path.extension().is_some_and(|end| end == "inventory"))
+                .for_each(|path| fs::remove_file(path).unwrap());
+            let config = format!("{}/peer.toml", machine.name);
+            workspace.write(&config, workspace.read(&config) + "shared = ['uploads']\n");
+            machine.peer.restart();
+            machine.peer.process().wait_for_log("alice/app has 1 file modified or deleted locally (access.log)");
+        }
+        upload(&machines, "2", "one 0 1 2").await;
+        push("TEXT = 'two'", 0);
+        upload(&machines, "3", "two 0 1 2 3").await;
 
-    let report = push("import absent", 1);
-    assert!(
-        report.contains("web-1, web-2  failed  check: ModuleNotFoundError: No module named 'absent' (still on v2)"),
-        "{report}"
-    );
-    for machine in &mut machines {
-        machine.peer.kill();
-        machine.peer.restart();
-        machine.peer.process().wait_for_log("v3 failed: check");
-    }
-    upload(&machines, "4", "two 0 1 2 3 4").await;
-    push("TEXT = 'regression'", 0);
-    upload(&machines, "5", "regression 0 1 2 3 4 5").await;
+        let report = push("import absent", 1);
+        assert!(
+            report.contains("web-1, web-2  failed  check: ModuleNotFoundError: No module named 'absent' (still on v2)"),
+            "{report}"
+        );
+        for machine in &mut machines {
+            machine.peer.kill();
+            machine.peer.restart();
+            machine.peer.process().wait_for_log("v3 failed: check");
+        }
+        upload(&machines, "4", "two 0 1 2 3 4").await;
+        push("TEXT = 'regression'", 0);
+        upload(&machines, "5", "regression 0 1 2 3 4 5").await;
 
-    workspace.run("rollback app --wait 1m");
-    upload(&machines, "6", "two 0 1 2 3 4 5 6").await;
-    for machine in &machines {
-        assert_eq!(workspace.read(&format!("{}/reloads", machine.name)), "1\n2\n4\n5\n");
+        workspace.run("rollback app --wait 1m");
+        upload(&machines, "6", "two 0 1 2 3 4 5 6").await;
+        for machine in &machines {
+            assert_eq!(workspace.read(&format!("{}/reloads", machine.name)), "1\n2\n4\n5\n");
+        }
     }
 }

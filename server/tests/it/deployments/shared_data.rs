@@ -44,51 +44,6 @@ async fn copy_to_another_disk_is_whole_or_absent() {
 }
 
 #[tokio::test]
-async fn link_to_another_disk_is_kept_even_by_a_release_without_it() {
-    let mut site = Site::start("shared = []", &[]).await;
-    site.workspace.write("nfs/photo", "photo");
-    site.workspace.write("site/page", "");
-    symlink(site.workspace.path("nfs"), site.workspace.path("site/uploads")).unwrap();
-    site.push("a", 0);
-    site.reconfigure("[]", "['uploads/avatars']");
-    assert!(site.push("below the link", 1).contains("uploads is a symlink or a file; share it instead"));
-    site.reconfigure("/avatars", "");
-    site.push("b", 0);
-    assert_eq!(site.workspace.read("srv/live/uploads/photo"), "photo");
-    fs::remove_file(site.workspace.path("site/uploads")).unwrap();
-    site.push("c", 0);
-    assert_eq!(site.workspace.read("srv/live/uploads/photo"), "photo");
-}
-
-#[tokio::test]
-async fn data_survives_narrowing_widening_and_a_revert() {
-    let mut site = Site::start("shared = ['storage']", &[]).await;
-    let read = |site: &Site, path: &str| site.workspace.read(&format!("srv/live/storage/{path}"));
-    for file in ["site/storage/uploads/.keep", "site/storage/logs/.keep"] {
-        site.workspace.write(file, "");
-    }
-    site.push("wide", 0);
-    site.workspace.write("srv/live/storage/uploads/photo", "photo");
-    site.workspace.write("srv/live/storage/logs/app", "old");
-
-    site.reconfigure("'storage'", "'storage/uploads'");
-    site.push("narrow", 0);
-    site.web.process().wait_for_log("no longer shares all of storage");
-    assert_eq!(read(&site, "uploads/photo"), "photo");
-    site.workspace.write("srv/live/storage/logs/app", "new");
-    site.workspace.write("srv/live/storage/cache/entry", "entry");
-
-    site.reconfigure("'storage/uploads'", "'storage'");
-    site.workspace.write("reject-bad", "");
-    for (page, status) in [("bad", 1), ("wide again", 0)] {
-        site.push(page, status);
-        let found = ["uploads/photo", "logs/app", "logs/app.replaced", "cache/entry"].map(|path| read(&site, path));
-        assert_eq!(found, ["photo", "new", "old", "entry"], "{page}");
-        assert!(!site.workspace.path("srv/live/storage/logs/.keep.replaced").exists());
-    }
-}
-
-#[tokio::test]
 async fn misread_list_is_a_warning_and_a_condition() {
     let mut site = Site::start("shared = ['uploads, logs']", &[]).await;
     site.push("a", 0);
@@ -119,15 +74,64 @@ async fn directory_that_a_release_adds_is_reported_until_it_exists() {
     site.fleet.wait_for_machines(|machines| machines[0].conditions.is_empty()).await;
 }
 
-#[tokio::test]
-async fn link_in_a_rejected_release_does_not_redirect_the_data() {
-    let site = Site::start("shared = ['uploads']", &[]).await;
-    site.push("good", 0);
-    site.workspace.write("elsewhere/photo", "photo");
-    site.workspace.write("reject-bad", "");
-    symlink(site.workspace.path("elsewhere"), site.workspace.path("site/uploads")).unwrap();
-    site.push("bad", 1);
-    site.workspace.write("srv/live/uploads/new", "new");
-    assert!(site.workspace.path("srv/.live.shared/uploads/new").exists());
-    assert!(!site.workspace.path("elsewhere/new").exists());
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn link_to_another_disk_is_kept_even_by_a_release_without_it() {
+        let mut site = Site::start("shared = []", &[]).await;
+        site.workspace.write("nfs/photo", "photo");
+        site.workspace.write("site/page", "");
+        symlink(site.workspace.path("nfs"), site.workspace.path("site/uploads")).unwrap();
+        site.push("a", 0);
+        site.reconfigure("[]", "['uploads/avatars']");
+        assert!(site.push("below the link", 1).contains("uploads is a symlink or a file; share it instead"));
+        site.reconfigure("/avatars", "");
+        site.push("b", 0);
+        assert_eq!(site.workspace.read("srv/live/uploads/photo"), "photo");
+        fs::remove_file(site.workspace.path("site/uploads")).unwrap();
+        site.push("c", 0);
+        assert_eq!(site.workspace.read("srv/live/uploads/photo"), "photo");
+    }
+
+    #[tokio::test]
+    async fn data_survives_narrowing_widening_and_a_revert() {
+        let mut site = Site::start("shared = ['storage']", &[]).await;
+        let read = |site: &Site, path: &str| site.workspace.read(&format!("srv/live/storage/{path}"));
+        for file in ["site/storage/uploads/.keep", "site/storage/logs/.keep"] {
+            site.workspace.write(file, "");
+        }
+        site.push("wide", 0);
+        site.workspace.write("srv/live/storage/uploads/photo", "photo");
+        site.workspace.write("srv/live/storage/logs/app", "old");
+
+        site.reconfigure("'storage'", "'storage/uploads'");
+        site.push("narrow", 0);
+        site.web.process().wait_for_log("no longer shares all of storage");
+        assert_eq!(read(&site, "uploads/photo"), "photo");
+        site.workspace.write("srv/live/storage/logs/app", "new");
+        site.workspace.write("srv/live/storage/cache/entry", "entry");
+
+        site.reconfigure("'storage/uploads'", "'storage'");
+        site.workspace.write("reject-bad", "");
+        for (page, status) in [("bad", 1), ("wide again", 0)] {
+            site.push(page, status);
+            let found = ["uploads/photo", "logs/app", "logs/app.replaced", "cache/entry"].map(|path| read(&site, path));
+            assert_eq!(found, ["photo", "new", "old", "entry"], "{page}");
+            assert!(!site.workspace.path("srv/live/storage/logs/.keep.replaced").exists());
+        }
+    }
+
+    #[tokio::test]
+    async fn link_in_a_rejected_release_does_not_redirect_the_data() {
+        let site = Site::start("shared = ['uploads']", &[]).await;
+        site.push("good", 0);
+        site.workspace.write("elsewhere/photo", "photo");
+        site.workspace.write("reject-bad", "");
+        symlink(site.workspace.path("elsewhere"), site.workspace.path("site/uploads")).unwrap();
+        site.push("bad", 1);
+        site.workspace.write("srv/live/uploads/new", "new");
+        assert!(site.workspace.path("srv/.live.shared/uploads/new").exists());
+        assert!(!site.workspace.path("elsewhere/new").exists());
+    }
 }

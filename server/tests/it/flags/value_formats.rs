@@ -38,18 +38,6 @@ fn spellings(flag: &Flag) -> Option<(&'static str, String)> {
 }
 
 #[test]
-fn every_quantity_and_path_uses_the_shared_parser() {
-    for flag in flags() {
-        let Some((typed, plain)) = spellings(&flag) else { continue };
-        let expected = flag.read(&flag.to_args(&plain), None).unwrap();
-        let variable = flag.read(&[], Some(&format!("\"{typed}\"\r")));
-        for read in [flag.read(&flag.to_args(typed), None), variable, flag.read_with_file(typed)] {
-            assert_eq!(read.unwrap(), expected, "{}", flag.full_name());
-        }
-    }
-}
-
-#[test]
 fn list_variables_allow_spaces_and_empty_items() {
     for flag in flags().iter().filter(|flag| flag.arg.get_value_delimiter().is_some()) {
         let item = flag.sample();
@@ -58,5 +46,21 @@ fn list_variables_allow_spaces_and_empty_items() {
             assert_eq!(flag.read(&[], Some(&list)).unwrap(), expected, "{}", flag.full_name());
         }
         assert_eq!(flag.read(&[], Some("''")).ok(), flag.read(&[], None).ok(), "{}", flag.full_name());
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn every_quantity_and_path_uses_the_shared_parser() {
+        for flag in flags() {
+            let Some((typed, plain)) = spellings(&flag) else { continue };
+            let expected = flag.read(&flag.to_args(&plain), None).unwrap();
+            let variable = flag.read(&[], Some(&format!("\"{typed}\"\r")));
+            for read in [flag.read(&flag.to_args(typed), None), variable, flag.read_with_file(typed)] {
+                assert_eq!(read.unwrap(), expected, "{}", flag.full_name());
+            }
+        }
     }
 }

@@ -42,54 +42,58 @@ impl Site {
     }
 }
 
-#[tokio::test]
-async fn machine_with_the_address_of_a_dead_one_stays_in_its_own_fleet() {
-    let mut staging = Site::start("staging").await;
-    let mut production = Site::start("production").await;
-    production.machine.stop();
-    staging.machine.kill();
-    let port = production.machine.port.to_string();
-    *production.machine.args.iter_mut().find(|arg| **arg == port).unwrap() = staging.machine.port.to_string();
-    production.machine.restart();
+mod slow {
+    use super::*;
 
-    production.wait_for_condition("production", "other_fleet", true).await;
-    assert_eq!(production.workspace.read("live"), "production");
-    production.push("fix").await;
-    production.workspace.run("status site --wait");
-    assert!(staging.fleet.machines().await.iter().all(|machine| machine.name != "production"));
-}
+    #[tokio::test]
+    async fn machine_with_the_address_of_a_dead_one_stays_in_its_own_fleet() {
+        let mut staging = Site::start("staging").await;
+        let mut production = Site::start("production").await;
+        production.machine.stop();
+        staging.machine.kill();
+        let port = production.machine.port.to_string();
+        *production.machine.args.iter_mut().find(|arg| **arg == port).unwrap() = staging.machine.port.to_string();
+        production.machine.restart();
 
-#[tokio::test]
-async fn joined_fleets_keep_their_own_releases_until_the_name_is_handed_over() {
-    const CONFLICT: &str = "deployment_name_conflict";
-    let staging = Site::start("staging").await;
-    let mut production = Site::start("production").await;
-    let _link = Node::join(&[staging.fleet.server.port, production.fleet.server.port], &[]);
-    production.wait_for_condition("production", CONFLICT, true).await;
-    staging.wait_for_condition("staging", CONFLICT, true).await;
-    assert_eq!(production.workspace.read("live"), "production");
+        production.wait_for_condition("production", "other_fleet", true).await;
+        assert_eq!(production.workspace.read("live"), "production");
+        production.push("fix").await;
+        production.workspace.run("status site --wait");
+        assert!(staging.fleet.machines().await.iter().all(|machine| machine.name != "production"));
+    }
 
-    staging.push("experiment").await;
-    production.machine.restart();
-    production.push("fix").await;
+    #[tokio::test]
+    async fn joined_fleets_keep_their_own_releases_until_the_name_is_handed_over() {
+        const CONFLICT: &str = "deployment_name_conflict";
+        let staging = Site::start("staging").await;
+        let mut production = Site::start("production").await;
+        let _link = Node::join(&[staging.fleet.server.port, production.fleet.server.port], &[]);
+        production.wait_for_condition("production", CONFLICT, true).await;
+        staging.wait_for_condition("staging", CONFLICT, true).await;
+        assert_eq!(production.workspace.read("live"), "production");
 
-    // Neither the stages nor the slots wait for the other fleet's machine.
-    production.workspace.run("policy site --stages 1,100% --soak 0s");
-    production.push("staged").await;
-    eventually("the rollout is promoted", async || {
-        production.fleet.get::<Vec<FileOut>>("/names").await[0].version == 3
-    })
-    .await;
-    production.workspace.run("rollback site --to 2");
-    wait_for_content(&production.workspace.path("live"), "fix").await;
+        staging.push("experiment").await;
+        production.machine.restart();
+        production.push("fix").await;
 
-    production.workspace.run("rm site");
-    production.push("recreated").await;
-    assert_eq!(staging.workspace.read("live"), "experiment");
+        // Neither the stages nor the slots wait for the other fleet's machine.
+        production.workspace.run("policy site --stages 1,100% --soak 0s");
+        production.push("staged").await;
+        eventually("the rollout is promoted", async || {
+            production.fleet.get::<Vec<FileOut>>("/names").await[0].version == 3
+        })
+        .await;
+        production.workspace.run("rollback site --to 2");
+        wait_for_content(&production.workspace.path("live"), "fix").await;
 
-    staging.workspace.run("rm site");
-    production.wait_for_condition("production", CONFLICT, false).await;
-    assert_eq!(staging.workspace.read("live"), "experiment");
-    production.push("for both").await;
-    wait_for_content(&staging.workspace.path("live"), "for both").await;
+        production.workspace.run("rm site");
+        production.push("recreated").await;
+        assert_eq!(staging.workspace.read("live"), "experiment");
+
+        staging.workspace.run("rm site");
+        production.wait_for_condition("production", CONFLICT, false).await;
+        assert_eq!(staging.workspace.read("live"), "experiment");
+        production.push("for both").await;
+        wait_for_content(&staging.workspace.path("live"), "for both").await;
+    }
 }

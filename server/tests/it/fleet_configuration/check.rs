@@ -78,26 +78,34 @@ fn deployments_in_a_file_that_is_not_read_are_refused() {
     }
 }
 
-#[test]
-fn files_of_the_permitted_size_get_a_verdict_within_little_memory() {
-    let repeat = |count, item: &dyn Fn(usize) -> String| (0..count).map(item).collect::<String>();
-    let long_key = "x".repeat(20_000);
-    let service = format!("[[peer.service]]\nname = 'a'\nreload = ['true', '{}']\ndeploy = [", "x".repeat(500_000));
-    let late = |n| format!("[[peer.service.deploy]]\nname = 'ci/{n}'\npath = '/srv/{n}'\ngroup = 'late'\n");
-    for (text, reason) in [
-        (format!("[{long_key}]\nports = [{}]", "1,".repeat(40_000)), "expected only"),
-        (format!("ports = [{}]", "{a=1},".repeat(170_000)), "more than 50000 keys and values"),
-        (repeat(7000, &|n| format!("k{n}{} = 1\n", ".a".repeat(60))), "more than 50000 keys and values"),
-        (repeat(790, &|n| format!("k{n}{} = 1\n", ".a".repeat(60))), "expected only"),
-        (repeat(5000, &|n| format!("[[peer.deploy]]\nname = 'ci/{n}'\npath = '/srv/{n}'\n")), "at most 256"),
-        (format!("{service}{}]", repeat(250, &|n| format!("'ci/{n}=/srv/{n}',"))), "too many deployments"),
-        (format!("[[peer.service]]\nname = 'a'\n{}", repeat(7000, &late)), "at most 256"),
-    ] {
-        let workspace = Workspace::offline();
-        workspace.write("fleet/a.toml", text);
-        let mut check = Command::new("prlimit");
-        check.arg(format!("--data={}", 256 << 20)).arg(binary()).args(["config", "check"]).arg(workspace.path("fleet"));
-        let outcome = Outcome::from(check.output().unwrap());
-        assert!(outcome.status == Some(2) && outcome.stderr.contains(reason), "{reason}: {outcome:?}");
+mod slow {
+    use super::*;
+
+    #[test]
+    fn files_of_the_permitted_size_get_a_verdict_within_little_memory() {
+        let repeat = |count, item: &dyn Fn(usize) -> String| (0..count).map(item).collect::<String>();
+        let long_key = "x".repeat(20_000);
+        let service = format!("[[peer.service]]\nname = 'a'\nreload = ['true', '{}']\ndeploy = [", "x".repeat(500_000));
+        let late = |n| format!("[[peer.service.deploy]]\nname = 'ci/{n}'\npath = '/srv/{n}'\ngroup = 'late'\n");
+        for (text, reason) in [
+            (format!("[{long_key}]\nports = [{}]", "1,".repeat(40_000)), "expected only"),
+            (format!("ports = [{}]", "{a=1},".repeat(170_000)), "more than 50000 keys and values"),
+            (repeat(7000, &|n| format!("k{n}{} = 1\n", ".a".repeat(60))), "more than 50000 keys and values"),
+            (repeat(790, &|n| format!("k{n}{} = 1\n", ".a".repeat(60))), "expected only"),
+            (repeat(5000, &|n| format!("[[peer.deploy]]\nname = 'ci/{n}'\npath = '/srv/{n}'\n")), "at most 256"),
+            (format!("{service}{}]", repeat(250, &|n| format!("'ci/{n}=/srv/{n}',"))), "too many deployments"),
+            (format!("[[peer.service]]\nname = 'a'\n{}", repeat(7000, &late)), "at most 256"),
+        ] {
+            let workspace = Workspace::offline();
+            workspace.write("fleet/a.toml", text);
+            let mut check = Command::new("prlimit");
+            check
+                .arg(format!("--data={}", 256 << 20))
+                .arg(binary())
+                .args(["config", "check"])
+                .arg(workspace.path("fleet"));
+            let outcome = Outcome::from(check.output().unwrap());
+            assert!(outcome.status == Some(2) && outcome.stderr.contains(reason), "{reason}: {outcome:?}");
+        }
     }
 }

@@ -22,54 +22,58 @@ impl Operator {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failure_at_another_path_returns_the_service_to_the_former() {
-    let fleet = Fleet::cluster(0, &[]);
-    let (operator, _web) = serve_shop(&fleet).await;
-    operator.edit_shop("web-1/shop", "web-1/moved");
-    operator.edit_shop(r#""health""#, r#""helth""#);
-    assert!(operator.push_configuration(1).contains("alice/shop fails in place of another deployment"));
-    operator.workspace.run("status shop --wait 1m");
-    assert_eq!(operator.take_reloads()[..2], ["web-1 shop one", "web-1 shop one"]);
-    let state = operator.workspace.read("web-1/.shop.releases/state.json");
-    assert!(!state.contains("\"pending\": {"), "{state}");
+mod slow {
+    use super::*;
 
-    operator.edit_shop(r#""helth""#, r#""health""#);
-    operator.push_configuration(0);
-    assert_eq!(operator.workspace.read("web-1/moved/page"), "one");
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn failure_at_another_path_returns_the_service_to_the_former() {
+        let fleet = Fleet::cluster(0, &[]);
+        let (operator, _web) = serve_shop(&fleet).await;
+        operator.edit_shop("web-1/shop", "web-1/moved");
+        operator.edit_shop(r#""health""#, r#""helth""#);
+        assert!(operator.push_configuration(1).contains("alice/shop fails in place of another deployment"));
+        operator.workspace.run("status shop --wait 1m");
+        assert_eq!(operator.take_reloads()[..2], ["web-1 shop one", "web-1 shop one"]);
+        let state = operator.workspace.read("web-1/.shop.releases/state.json");
+        assert!(!state.contains("\"pending\": {"), "{state}");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn another_name_must_work_and_inherits_no_policy() {
-    let fleet = Fleet::cluster(0, &[]);
-    let (operator, _web) = serve_shop(&fleet).await;
-    operator.workspace.run("policy shop --stages 1 --soak 100ms");
-    operator.push("shop", "two", " --wait 1m", 0);
-    operator.edit_shop("alice/shop", "alice/store");
-    assert!(operator.push_configuration(1).contains("it has not been published"));
+        operator.edit_shop(r#""helth""#, r#""health""#);
+        operator.push_configuration(0);
+        assert_eq!(operator.workspace.read("web-1/moved/page"), "one");
+    }
 
-    operator.push("store", "bad", "", 0);
-    assert!(operator.push_configuration(1).contains("alice/store fails in place of another deployment"));
-    assert_eq!(operator.workspace.read("web-1/shop/page"), "two");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn another_name_must_work_and_inherits_no_policy() {
+        let fleet = Fleet::cluster(0, &[]);
+        let (operator, _web) = serve_shop(&fleet).await;
+        operator.workspace.run("policy shop --stages 1 --soak 100ms");
+        operator.push("shop", "two", " --wait 1m", 0);
+        operator.edit_shop("alice/shop", "alice/store");
+        assert!(operator.push_configuration(1).contains("it has not been published"));
 
-    operator.push("store", "three", "", 0);
-    operator.push_configuration(0);
-    assert_eq!(operator.workspace.read("web-1/shop/page"), "three");
-}
+        operator.push("store", "bad", "", 0);
+        assert!(operator.push_configuration(1).contains("alice/store fails in place of another deployment"));
+        assert_eq!(operator.workspace.read("web-1/shop/page"), "two");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn confirmed_candidate_survives_a_wrong_health_command_but_not_a_removal() {
-    let fleet = Fleet::cluster(0, &[]);
-    let (operator, _web) = serve_shop(&fleet).await;
-    operator.workspace.run("policy shop --stages 1,pause,100% --soak 100ms");
-    operator.push("shop", "two", "", 0);
-    operator.wait_for_output("status shop", "paused").await;
-    operator.define("shop", &["web-1"], "helth", "");
-    assert!(operator.push_configuration(1).contains("alice/shop has become unhealthy"));
-    operator.wait_for_output("status shop", "passed on 1 of 1 machine").await;
-    assert_eq!(operator.take_reloads(), ["web-1 shop two"]);
+        operator.push("store", "three", "", 0);
+        operator.push_configuration(0);
+        assert_eq!(operator.workspace.read("web-1/shop/page"), "three");
+    }
 
-    operator.workspace.write("fleet/shop.toml", "");
-    operator.push_configuration(0);
-    assert_eq!(operator.take_reloads(), ["web-1 shop one"]);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn confirmed_candidate_survives_a_wrong_health_command_but_not_a_removal() {
+        let fleet = Fleet::cluster(0, &[]);
+        let (operator, _web) = serve_shop(&fleet).await;
+        operator.workspace.run("policy shop --stages 1,pause,100% --soak 100ms");
+        operator.push("shop", "two", "", 0);
+        operator.wait_for_output("status shop", "paused").await;
+        operator.define("shop", &["web-1"], "helth", "");
+        assert!(operator.push_configuration(1).contains("alice/shop has become unhealthy"));
+        operator.wait_for_output("status shop", "passed on 1 of 1 machine").await;
+        assert_eq!(operator.take_reloads(), ["web-1 shop two"]);
+
+        operator.workspace.write("fleet/shop.toml", "");
+        operator.push_configuration(0);
+        assert_eq!(operator.take_reloads(), ["web-1 shop one"]);
+    }
 }

@@ -192,89 +192,96 @@ async fn open(fleet: &Fleet, definition: &str, ports: [[u16; 3]; MACHINES]) -> S
     shop
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_change_of_a_service_costs_a_request() {
-    require(&["curl", "haproxy", "python3"]);
-    let fleet = Fleet::cluster(0, &[]);
-    let [.., mut definition, _once] = examples::<7>("docs/DEPLOYMENTS.md", &[]);
-    let fronts @ [nginx_port, haproxy_port] = free_ports();
-    let ports = std::array::from_fn(|_| free_ports());
-    let mut shop = open(&fleet, &definition, ports).await;
-    let _nginx =
-        Nginx::start(&with_machines(&recipe("nginx", 1), nginx_port, &ports.map(|it| it[1])), nginx_port).await;
-    shop.workspace.write("haproxy.cfg", with_machines(&recipe("haproxy", 0), haproxy_port, &ports.map(|it| it[2])));
-    let start = format!("exec haproxy -db -f {}", shop.workspace.path("haproxy.cfg").display());
-    let _haproxy = ProcessGroup::spawn(&["sh", "-c", &start], &shop.workspace.path("haproxy.log"), &[]);
-    eventually("HAProxy has checked its servers", async || shop.workspace.read("haproxy.log").contains("is DOWN"))
-        .await;
-    let is_over = Arc::new(AtomicBool::new(false));
-    let clients: JoinSet<_> = fronts.into_iter().map(|port| request_until(port, Arc::clone(&is_over))).collect();
+mod slow {
+    use super::*;
 
-    definition += KEY_TABLE;
-    shop.define(&definition, 0);
-    shop.push("shop.key", "key", "shop.key --wait 2m", 0);
-    assert_eq!(shop.take_restarts(), [1; 4], "another name");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_change_of_a_service_costs_a_request() {
+        require(&["curl", "haproxy", "python3"]);
+        let fleet = Fleet::cluster(0, &[]);
+        let [.., mut definition, _once] = examples::<7>("docs/DEPLOYMENTS.md", &[]);
+        let fronts @ [nginx_port, haproxy_port] = free_ports();
+        let ports = std::array::from_fn(|_| free_ports());
+        let mut shop = open(&fleet, &definition, ports).await;
+        let _nginx =
+            Nginx::start(&with_machines(&recipe("nginx", 1), nginx_port, &ports.map(|it| it[1])), nginx_port).await;
+        shop.workspace.write("haproxy.cfg", with_machines(&recipe("haproxy", 0), haproxy_port, &ports.map(|it| it[2])));
+        let start = format!("exec haproxy -db -f {}", shop.workspace.path("haproxy.cfg").display());
+        let _haproxy = ProcessGroup::spawn(&["sh", "-c", &start], &shop.workspace.path("haproxy.log"), &[]);
+        eventually("HAProxy has checked its servers", async || shop.workspace.read("haproxy.log").contains("is DOWN"))
+            .await;
+        let is_over = Arc::new(AtomicBool::new(false));
+        let clients: JoinSet<_> = fronts.into_iter().map(|port| request_until(port, Arc::clone(&is_over))).collect();
 
-    shop.push("shop/page", "two", "shop", 0);
-    shop.push("shop.env", "blue", "shop.env", 0);
-    shop.restart_peer_in_soak("two").await;
-    shop.workspace.run("status --wait 3m");
-    assert_eq!(shop.take_restarts(), [2; 4], "two names, and a restart of a peer");
+        definition += KEY_TABLE;
+        shop.define(&definition, 0);
+        shop.push("shop.key", "key", "shop.key --wait 2m", 0);
+        assert_eq!(shop.take_restarts(), [1; 4], "another name");
 
-    definition = definition.replace("/srv/shop/env", "/srv/shop/environment");
-    shop.define(&definition, 0);
-    assert_eq!(shop.take_restarts(), [1; 4], "another path");
+        shop.push("shop/page", "two", "shop", 0);
+        shop.push("shop.env", "blue", "shop.env", 0);
+        shop.restart_peer_in_soak("two").await;
+        shop.workspace.run("status --wait 3m");
+        assert_eq!(shop.take_restarts(), [2; 4], "two names, and a restart of a peer");
 
-    shop.workspace.run("rollback shop --wait 2m");
-    shop.add_machine(&fleet).await;
-    eventually("the new machine has the service", async || shop.workspace.read("web-4/calls").contains("restart"))
-        .await;
-    shop.workspace.run("status --wait 2m");
-    shop.add_proxy().await;
-    assert_eq!(shop.take_restarts(), [1; 5], "a rollback, and a new machine");
+        definition = definition.replace("/srv/shop/env", "/srv/shop/environment");
+        shop.define(&definition, 0);
+        assert_eq!(shop.take_restarts(), [1; 4], "another path");
 
-    let report = shop.push("shop/page", "broken", "shop --wait 2m", 1);
-    assert!(report.contains("/healthz responded with 500") && report.contains("all 5 machines are on v3"), "{report}");
-    assert_eq!(shop.take_restarts().iter().sum::<usize>(), 2, "a release that never becomes healthy");
+        shop.workspace.run("rollback shop --wait 2m");
+        shop.add_machine(&fleet).await;
+        eventually("the new machine has the service", async || shop.workspace.read("web-4/calls").contains("restart"))
+            .await;
+        shop.workspace.run("status --wait 2m");
+        shop.add_proxy().await;
+        assert_eq!(shop.take_restarts(), [1; 5], "a rollback, and a new machine");
 
-    is_over.store(true, Ordering::Relaxed);
-    let results = clients.join_all().await;
-    for (pages, _) in &results {
+        let report = shop.push("shop/page", "broken", "shop --wait 2m", 1);
         assert!(
-            ["one red", "one red key", "two blue key", "one blue key"].iter().all(|it| pages.contains(*it)),
-            "{pages:?}"
+            report.contains("/healthz responded with 500") && report.contains("all 5 machines are on v3"),
+            "{report}"
         );
-    }
-    shop.define(&definition.replacen('\n', "\nremoved = true\n", 1), 0);
-    let mut stored = 0;
-    for number in 0..MACHINES {
-        assert_eq!(shop.workspace.read(&format!("web-{number}/calls")), "stop\n");
-        assert!(!shop.dir(number).join(".live.releases").exists() && !shop.dir(number).join("live").is_symlink());
-        stored += shop.workspace.read(&format!("web-{number}/.live.shared/uploads/orders")).lines().count();
-    }
-    assert_eq!(stored, results.iter().map(|(_, orders)| orders).sum::<usize>(), "each order is stored once");
-}
+        assert_eq!(shop.take_restarts().iter().sum::<usize>(), 2, "a release that never becomes healthy");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn nginx_recipe_skips_a_dead_machine_and_forwards_the_host() {
-    let [front, dead, alive, service] = free_ports();
-    // A listener with a full backlog drops SYNs, like a machine that is switched off.
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_reuseaddr(true).unwrap();
-    socket.bind(loopback(dead)).unwrap();
-    let _listener = socket.listen(1).unwrap();
-    let _first = TcpStream::connect(loopback(dead)).await.unwrap();
-    let _second = TcpStream::connect(loopback(dead)).await.unwrap();
+        is_over.store(true, Ordering::Relaxed);
+        let results = clients.join_all().await;
+        for (pages, _) in &results {
+            assert!(
+                ["one red", "one red key", "two blue key", "one blue key"].iter().all(|it| pages.contains(*it)),
+                "{pages:?}"
+            );
+        }
+        shop.define(&definition.replacen('\n', "\nremoved = true\n", 1), 0);
+        let mut stored = 0;
+        for number in 0..MACHINES {
+            assert_eq!(shop.workspace.read(&format!("web-{number}/calls")), "stop\n");
+            assert!(!shop.dir(number).join(".live.releases").exists() && !shop.dir(number).join("live").is_symlink());
+            stored += shop.workspace.read(&format!("web-{number}/.live.shared/uploads/orders")).lines().count();
+        }
+        assert_eq!(stored, results.iter().map(|(_, orders)| orders).sum::<usize>(), "each order is stored once");
+    }
 
-    let balancer = with_machines(&recipe("nginx", 1), front, &[dead, alive]);
-    let locations = replace_ports(&recipe("nginx", 0), &[(8080, service)]);
-    let proxy = format!("server {{ listen 127.0.0.1:{alive}; {locations} }}");
-    let echo = format!("server {{ listen 127.0.0.1:{service}; return 200 $http_host; }}");
-    let _nginx = Nginx::start(&format!("{balancer} {proxy} {echo}"), front).await;
-    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-    for _ in 0..2 {
-        let request = client.get(format!("http://127.0.0.1:{front}/")).header("Host", "shop.example");
-        let response = request.timeout(Duration::from_secs(30)).send().await.unwrap();
-        assert_eq!(response.text().await.unwrap(), "shop.example");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nginx_recipe_skips_a_dead_machine_and_forwards_the_host() {
+        let [front, dead, alive, service] = free_ports();
+        // A listener with a full backlog drops SYNs, like a machine that is switched off.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(loopback(dead)).unwrap();
+        let _listener = socket.listen(1).unwrap();
+        let _first = TcpStream::connect(loopback(dead)).await.unwrap();
+        let _second = TcpStream::connect(loopback(dead)).await.unwrap();
+
+        let balancer = with_machines(&recipe("nginx", 1), front, &[dead, alive]);
+        let locations = replace_ports(&recipe("nginx", 0), &[(8080, service)]);
+        let proxy = format!("server {{ listen 127.0.0.1:{alive}; {locations} }}");
+        let echo = format!("server {{ listen 127.0.0.1:{service}; return 200 $http_host; }}");
+        let _nginx = Nginx::start(&format!("{balancer} {proxy} {echo}"), front).await;
+        let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+        for _ in 0..2 {
+            let request = client.get(format!("http://127.0.0.1:{front}/")).header("Host", "shop.example");
+            let response = request.timeout(Duration::from_secs(30)).send().await.unwrap();
+            assert_eq!(response.text().await.unwrap(), "shop.example");
+        }
     }
 }

@@ -74,50 +74,54 @@ fn kill_at_random(mut hosts: [Fleet; 2], mut rng: Rng) -> Fleet {
     survivor
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn random_changes_and_kills_lose_nothing_and_leave_nothing_behind() {
-    let storage = Storage::new();
-    let hosts = storage.two_hosts(&["--keep-versions", "2"]);
-    let flags = ["--peer", &hosts[0].server.addr, "--peer", &hosts[1].server.addr];
-    let peer = Node::peer(hosts[0].peer_dir(), "web", &flags);
-    let (urls, is_done) = (hosts.each_ref().map(|host| host.url.clone()), AtomicBool::new(false));
-    let killer = async {
-        let survivor = spawn_blocking(move || kill_at_random(hosts, Rng::from_seed(kills()))).await;
-        is_done.store(true, Ordering::Relaxed);
-        survivor.unwrap()
-    };
-    let clients = join_all((0..CLIENTS).map(|seed| change_at_random(&urls, Rng::from_seed(seed), &is_done)));
-    let (survivor, acknowledged) = tokio::join!(killer, clients);
-    storage.wait_until_tidy(1).await;
+mod slow {
+    use super::*;
 
-    let gaps = "(SELECT FROM versions JOIN files ON id = file GROUP BY id
-                 HAVING count(*) <> max(versions.version) - min(versions.version) + 1 OR max(versions.version) <> files.version) gaps";
-    assert_eq!(storage.count(gaps), 0);
-    let rows = storage.database.query("SELECT file || ' ' || version, coalesce(content, '') FROM versions");
-    let stored: BTreeMap<_, _> = rows.iter().map(|row| row.split_once('|').unwrap()).collect();
-    let (deleted, mut seen) = (storage.database.query("SELECT id FROM files WHERE deleted = 1"), BTreeMap::new());
-    for (id, change) in acknowledged.concat() {
-        let Some((version, content)) = change else {
-            assert!(deleted.contains(&id), "{id} was deleted");
-            continue;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn random_changes_and_kills_lose_nothing_and_leave_nothing_behind() {
+        let storage = Storage::new();
+        let hosts = storage.two_hosts(&["--keep-versions", "2"]);
+        let flags = ["--peer", &hosts[0].server.addr, "--peer", &hosts[1].server.addr];
+        let peer = Node::peer(hosts[0].peer_dir(), "web", &flags);
+        let (urls, is_done) = (hosts.each_ref().map(|host| host.url.clone()), AtomicBool::new(false));
+        let killer = async {
+            let survivor = spawn_blocking(move || kill_at_random(hosts, Rng::from_seed(kills()))).await;
+            is_done.store(true, Ordering::Relaxed);
+            survivor.unwrap()
         };
-        let key = format!("{id} {version}");
-        assert!(["", &content].contains(&stored[&*key]), "{key} has other content");
-        assert!(
-            seen.insert(key, content.clone()).is_none_or(|other| other == content),
-            "a version was given out twice"
-        );
-    }
-    assert!(seen.len() > 20 && !deleted.is_empty(), "too few changes: {}", seen.len());
+        let clients = join_all((0..CLIENTS).map(|seed| change_at_random(&urls, Rng::from_seed(seed), &is_done)));
+        let (survivor, acknowledged) = tokio::join!(killer, clients);
+        storage.wait_until_tidy(1).await;
 
-    for row in storage.database.query("SELECT id, version, deleted FROM files") {
-        let [id, version, is_deleted] = row.split('|').collect::<Vec<_>>().try_into().unwrap();
-        if is_deleted == "1" {
-            peer.process().wait_for_log(format!("{id} -> v{version}"));
-            continue;
+        let gaps = "(SELECT FROM versions JOIN files ON id = file GROUP BY id
+                 HAVING count(*) <> max(versions.version) - min(versions.version) + 1 OR max(versions.version) <> files.version) gaps";
+        assert_eq!(storage.count(gaps), 0);
+        let rows = storage.database.query("SELECT file || ' ' || version, coalesce(content, '') FROM versions");
+        let stored: BTreeMap<_, _> = rows.iter().map(|row| row.split_once('|').unwrap()).collect();
+        let (deleted, mut seen) = (storage.database.query("SELECT id FROM files WHERE deleted = 1"), BTreeMap::new());
+        for (id, change) in acknowledged.concat() {
+            let Some((version, content)) = change else {
+                assert!(deleted.contains(&id), "{id} was deleted");
+                continue;
+            };
+            let key = format!("{id} {version}");
+            assert!(["", &content].contains(&stored[&*key]), "{key} has other content");
+            assert!(
+                seen.insert(key, content.clone()).is_none_or(|other| other == content),
+                "a version was given out twice"
+            );
         }
-        let file: FileOut = survivor.get(&format!("/files/{id}/meta")).await;
-        assert_eq!(blake3::hash(&download(&survivor, &file).await).to_string(), file.content_hash);
-        survivor.wait_for_rollout(&file, |rollout| rollout.complete).await;
+        assert!(seen.len() > 20 && !deleted.is_empty(), "too few changes: {}", seen.len());
+
+        for row in storage.database.query("SELECT id, version, deleted FROM files") {
+            let [id, version, is_deleted] = row.split('|').collect::<Vec<_>>().try_into().unwrap();
+            if is_deleted == "1" {
+                peer.process().wait_for_log(format!("{id} -> v{version}"));
+                continue;
+            }
+            let file: FileOut = survivor.get(&format!("/files/{id}/meta")).await;
+            assert_eq!(blake3::hash(&download(&survivor, &file).await).to_string(), file.content_hash);
+            survivor.wait_for_rollout(&file, |rollout| rollout.complete).await;
+        }
     }
 }

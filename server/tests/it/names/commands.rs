@@ -39,41 +39,6 @@ fn directory_round_trips_without_its_excluded_entries() {
 }
 
 #[test]
-fn file_has_a_history_and_rolls_back() {
-    let fleet = Fleet::open(0, &["--keep-versions", "3"]);
-    let (workspace, name) = (Workspace::new(&fleet), "etc/a%2F?#\\é");
-    for content in ["one", "two", "three", "four"] {
-        workspace.write("input", content);
-        let mut push = workspace.command(&format!("push - --name {name}"));
-        assert!(push.stdin(File::open(workspace.path("input")).unwrap()).output().unwrap().status.success());
-    }
-    let history = workspace.run(&format!("history {name}"));
-    assert_eq!(
-        history.lines().map(|line| line.split_whitespace().any(|word| word == "pruned")).collect::<Vec<_>>(),
-        [false, false, false, false, true]
-    );
-    assert_eq!(workspace.run(&format!("pull {name} - --version v2")), "two");
-    workspace.refuses(&format!("pull {name} --version 1"), "was pruned");
-    workspace.refuses(&format!("rollback {name} --to 1"), "was pruned");
-    workspace.refuses(&format!("rollback {name} --to 9"), "does not exist");
-
-    assert_eq!(workspace.run(&format!("rollback {name}")), format!("{name} v5: published the content of v3\n"));
-    symlink("input", workspace.path("link")).unwrap();
-    workspace.run(&format!("pull {name} link"));
-    assert_eq!(workspace.read("input"), "three");
-    let report: PushReport = workspace.json(&format!("rollback {name} --to 3"));
-    assert_eq!((report.published.changed, report.published.file.version, report.wait), (false, 5, None));
-    assert_eq!(workspace.json::<Vec<FileOut>>(&format!("history {name}")).len(), 5);
-
-    assert!(workspace.run("ls etc/").contains(&format!("{name}  v5")));
-    assert_eq!(workspace.json::<Vec<FileOut>>("ls other"), []);
-    workspace.run(&format!("rm {name}"));
-    for command in ["rm", "pull", "history", "rollback"] {
-        workspace.refuses(&format!("{command} {name}"), "you have no file named");
-    }
-}
-
-#[test]
 fn unusable_sources_are_refused_in_one_line() {
     let fleet = Fleet::open(0, &["--max-upload-bytes", "1MB"]);
     let workspace = Workspace::new(&fleet);
@@ -106,4 +71,43 @@ fn unusable_sources_are_refused_in_one_line() {
 
     let anonymous = Outcome::from(workspace.command("ls --json").env_remove("GRAPEVINE_USER").output().unwrap());
     assert!(anonymous.status == Some(1) && anonymous.stderr.contains("--user"), "{anonymous:?}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn file_has_a_history_and_rolls_back() {
+        let fleet = Fleet::open(0, &["--keep-versions", "3"]);
+        let (workspace, name) = (Workspace::new(&fleet), "etc/a%2F?#\\é");
+        for content in ["one", "two", "three", "four"] {
+            workspace.write("input", content);
+            let mut push = workspace.command(&format!("push - --name {name}"));
+            assert!(push.stdin(File::open(workspace.path("input")).unwrap()).output().unwrap().status.success());
+        }
+        let history = workspace.run(&format!("history {name}"));
+        assert_eq!(
+            history.lines().map(|line| line.split_whitespace().any(|word| word == "pruned")).collect::<Vec<_>>(),
+            [false, false, false, false, true]
+        );
+        assert_eq!(workspace.run(&format!("pull {name} - --version v2")), "two");
+        workspace.refuses(&format!("pull {name} --version 1"), "was pruned");
+        workspace.refuses(&format!("rollback {name} --to 1"), "was pruned");
+        workspace.refuses(&format!("rollback {name} --to 9"), "does not exist");
+
+        assert_eq!(workspace.run(&format!("rollback {name}")), format!("{name} v5: published the content of v3\n"));
+        symlink("input", workspace.path("link")).unwrap();
+        workspace.run(&format!("pull {name} link"));
+        assert_eq!(workspace.read("input"), "three");
+        let report: PushReport = workspace.json(&format!("rollback {name} --to 3"));
+        assert_eq!((report.published.changed, report.published.file.version, report.wait), (false, 5, None));
+        assert_eq!(workspace.json::<Vec<FileOut>>(&format!("history {name}")).len(), 5);
+
+        assert!(workspace.run("ls etc/").contains(&format!("{name}  v5")));
+        assert_eq!(workspace.json::<Vec<FileOut>>("ls other"), []);
+        workspace.run(&format!("rm {name}"));
+        for command in ["rm", "pull", "history", "rollback"] {
+            workspace.refuses(&format!("{command} {name}"), "you have no file named");
+        }
+    }
 }

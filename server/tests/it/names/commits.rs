@@ -191,22 +191,6 @@ async fn rename_or_deletion_cannot_bypass_a_policy() {
     no_other_file_takes_over_a_staged_name(&Fleet::cluster(0, &[])).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_neither_restarts_nor_replaces_a_rollout() {
-    retry_leaves_later_changes_alone(&Fleet::cluster(0, &[])).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn push_waits_for_a_commit_after_a_proxy_gives_up() {
-    let fleet = Fleet::open(0, &[]);
-    let block = async || {
-        let catalogue = Connection::open(fleet.server.dir().join("grapevine.db")).unwrap();
-        catalogue.execute_batch("BEGIN IMMEDIATE").unwrap();
-        catalogue
-    };
-    slow_commit_outlasts_a_proxy(&fleet, block).await;
-}
-
 #[test]
 fn push_learns_of_a_refusal_before_it_uploads() {
     refused_push_uploads_nothing(&Fleet::cluster(0, &[]));
@@ -218,33 +202,6 @@ async fn catalogue_without_outcomes_keeps_its_keys() {
     let path = fleet.server.dir().join("grapevine.db");
     let execute = |sql: &str| Connection::open(path).unwrap().execute_batch(sql).unwrap();
     keys_of_release_0_3_0_survive_the_upgrade(&mut fleet, execute).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn retry_is_safe_on_a_server_that_ignores_ids() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let (_nginx, port) = nginx(fleet.port, &format!("client_max_body_size 0; {WITHOUT_IDS}")).await;
-    workspace.write("mine", random_bytes(1, 2 << 20));
-    workspace.write("later", "later");
-    let outcome = lose_response(port, &workspace, "push mine", &["push later --name mine"]);
-    assert!(outcome.stdout.starts_with("mine v1: published"), "{outcome:?}");
-    assert_eq!(workspace.run("pull mine -"), "later");
-
-    let (app, _machine) = staged_app(&fleet, &workspace);
-    // Behind the second address, a host that remembers IDs answers the question about the attempt.
-    let (_mixed, mixed) = nginx(fleet.port, "proxy_set_header Idempotency-Key '';").await;
-    for port in [port, mixed] {
-        let outcome = lose_response(port, &workspace, "push later --name app", &["rollout abort app"]);
-        assert!(
-            outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app --url http"),
-            "{outcome:?}"
-        );
-        assert_eq!(stages(&fleet, &app).await.0, StagesState::Aborted);
-    }
-    // Rollouts that ended before the command do not stop its retry.
-    let outcome = lose_response(port, &workspace, "push later --name app", &[]);
-    assert_eq!(outcome.status, Some(0), "{outcome:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -282,5 +239,52 @@ async fn openapi_describes_dry_runs_and_deltas() {
     let diff: Value = response.json().await.unwrap();
     for field in api["components"]["schemas"]["DiffOut"]["required"].as_array().unwrap() {
         assert!(diff.get(field.as_str().unwrap()).is_some(), "{field} is missing from {diff}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn retry_neither_restarts_nor_replaces_a_rollout() {
+        retry_leaves_later_changes_alone(&Fleet::cluster(0, &[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn push_waits_for_a_commit_after_a_proxy_gives_up() {
+        let fleet = Fleet::open(0, &[]);
+        let block = async || {
+            let catalogue = Connection::open(fleet.server.dir().join("grapevine.db")).unwrap();
+            catalogue.execute_batch("BEGIN IMMEDIATE").unwrap();
+            catalogue
+        };
+        slow_commit_outlasts_a_proxy(&fleet, block).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn retry_is_safe_on_a_server_that_ignores_ids() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let (_nginx, port) = nginx(fleet.port, &format!("client_max_body_size 0; {WITHOUT_IDS}")).await;
+        workspace.write("mine", random_bytes(1, 2 << 20));
+        workspace.write("later", "later");
+        let outcome = lose_response(port, &workspace, "push mine", &["push later --name mine"]);
+        assert!(outcome.stdout.starts_with("mine v1: published"), "{outcome:?}");
+        assert_eq!(workspace.run("pull mine -"), "later");
+
+        let (app, _machine) = staged_app(&fleet, &workspace);
+        // Behind the second address, a host that remembers IDs answers the question about the attempt.
+        let (_mixed, mixed) = nginx(fleet.port, "proxy_set_header Idempotency-Key '';").await;
+        for port in [port, mixed] {
+            let outcome = lose_response(port, &workspace, "push later --name app", &["rollout abort app"]);
+            assert!(
+                outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app --url http"),
+                "{outcome:?}"
+            );
+            assert_eq!(stages(&fleet, &app).await.0, StagesState::Aborted);
+        }
+        // Rollouts that ended before the command do not stop its retry.
+        let outcome = lose_response(port, &workspace, "push later --name app", &[]);
+        assert_eq!(outcome.status, Some(0), "{outcome:?}");
     }
 }

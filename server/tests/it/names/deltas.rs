@@ -31,30 +31,6 @@ async fn chunks(fleet: &Fleet) -> Vec<u8> {
 }
 
 #[test]
-fn edit_uploads_little_and_another_user_gains_nothing() {
-    let fleet = Fleet::cluster(0, &[]);
-    let (workspace, mut content) = (Workspace::new(&fleet), random_bytes(1, SIZE));
-    assert_eq!(push(&fleet, &workspace, &content, "alice"), 101);
-    content.splice(SIZE / 3..SIZE / 3 + 1000, random_bytes(2, SIZE / 100));
-    assert_eq!(push(&fleet, &workspace, &content, "alice"), 2);
-    assert_eq!(push(&fleet, &workspace, &content, "alice"), 1);
-    assert_eq!(push(&fleet, &workspace, &content, "bob"), 101);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn later_push_resumes_an_interrupted_one() {
-    let fleet = Fleet::cluster(0, &[]);
-    let (workspace, content) = (Workspace::new(&fleet), random_bytes(1, SIZE));
-    workspace.write("app", &content);
-    let cutting = Proxy::start(fleet.port).interrupt("PUT", Interruption::Request(SIZE / 4 * 3));
-    let failed = workspace.run_interrupted("push app --retry-for 0", cutting, || ());
-    assert_eq!(failed.status, Some(1), "{failed:?}");
-    eventually("the server offers the received chunks", async || !chunks(&fleet).await.is_empty()).await;
-    workspace.refuses("history app", "you have no file named");
-    assert_eq!(push(&fleet, &workspace, &content, "alice"), 26);
-}
-
-#[test]
 fn damaged_version_is_replaced_by_a_full_upload() {
     let fleet = Fleet::open(0, &[]);
     let (workspace, mut content) = (Workspace::new(&fleet), random_bytes(1, 4 << 20));
@@ -94,32 +70,60 @@ async fn invalid_delta_publishes_nothing() {
     assert_eq!(chunks(&fleet).await, hash);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn tiny_records_cost_little_memory_and_few_system_calls() {
-    const RECORDS: usize = 250_000;
-    let fleet = Fleet::open(0, &[]);
-    let server = fleet.server.process();
-    let content = vec![b'x'; RECORDS];
-    let put = async |name: String, record: DeltaRecord<'_>| {
-        let mut body = Vec::new();
-        record.encode(&mut body);
-        body = body.repeat(RECORDS);
-        DeltaRecord::End(ContentHash(*blake3::hash(&content).as_bytes())).encode(&mut body);
-        let request = fleet.request(Method::PUT, &format!("/names/{name}")).header("content-type", MEDIA_TYPE);
-        request.body(body).send().await.unwrap().error_for_status().unwrap();
-    };
-    fleet.request(Method::PUT, "/names/app").body("x").send().await.unwrap().error_for_status().unwrap();
-    let memory_before = server.peak_memory_kib();
-    let calls_before = server.io_calls();
+mod slow {
+    use super::*;
 
-    join_all((0..4).map(|number| put(format!("literals-{number}"), DeltaRecord::Literal(b"x")))).await;
-    put("app".to_owned(), DeltaRecord::Known(ChunkHash(*blake3::hash(b"x").as_bytes()))).await;
+    #[test]
+    fn edit_uploads_little_and_another_user_gains_nothing() {
+        let fleet = Fleet::cluster(0, &[]);
+        let (workspace, mut content) = (Workspace::new(&fleet), random_bytes(1, SIZE));
+        assert_eq!(push(&fleet, &workspace, &content, "alice"), 101);
+        content.splice(SIZE / 3..SIZE / 3 + 1000, random_bytes(2, SIZE / 100));
+        assert_eq!(push(&fleet, &workspace, &content, "alice"), 2);
+        assert_eq!(push(&fleet, &workspace, &content, "alice"), 1);
+        assert_eq!(push(&fleet, &workspace, &content, "bob"), 101);
+    }
 
-    let growth_kib = server.peak_memory_kib() - memory_before;
-    assert!(growth_kib < 24 << 10, "the peak grew by {growth_kib} KiB");
-    let calls = server.io_calls() - calls_before;
-    assert!(calls < RECORDS as u64 / 10, "{calls} reads and writes");
-    for name in ["literals-3", "app"] {
-        assert!(fleet.get_response(&format!("/names/{name}")).await.bytes().await.unwrap() == content, "{name}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn later_push_resumes_an_interrupted_one() {
+        let fleet = Fleet::cluster(0, &[]);
+        let (workspace, content) = (Workspace::new(&fleet), random_bytes(1, SIZE));
+        workspace.write("app", &content);
+        let cutting = Proxy::start(fleet.port).interrupt("PUT", Interruption::Request(SIZE / 4 * 3));
+        let failed = workspace.run_interrupted("push app --retry-for 0", cutting, || ());
+        assert_eq!(failed.status, Some(1), "{failed:?}");
+        eventually("the server offers the received chunks", async || !chunks(&fleet).await.is_empty()).await;
+        workspace.refuses("history app", "you have no file named");
+        assert_eq!(push(&fleet, &workspace, &content, "alice"), 26);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn tiny_records_cost_little_memory_and_few_system_calls() {
+        const RECORDS: usize = 250_000;
+        let fleet = Fleet::open(0, &[]);
+        let server = fleet.server.process();
+        let content = vec![b'x'; RECORDS];
+        let put = async |name: String, record: DeltaRecord<'_>| {
+            let mut body = Vec::new();
+            record.encode(&mut body);
+            body = body.repeat(RECORDS);
+            DeltaRecord::End(ContentHash(*blake3::hash(&content).as_bytes())).encode(&mut body);
+            let request = fleet.request(Method::PUT, &format!("/names/{name}")).header("content-type", MEDIA_TYPE);
+            request.body(body).send().await.unwrap().error_for_status().unwrap();
+        };
+        fleet.request(Method::PUT, "/names/app").body("x").send().await.unwrap().error_for_status().unwrap();
+        let memory_before = server.peak_memory_kib();
+        let calls_before = server.io_calls();
+
+        join_all((0..4).map(|number| put(format!("literals-{number}"), DeltaRecord::Literal(b"x")))).await;
+        put("app".to_owned(), DeltaRecord::Known(ChunkHash(*blake3::hash(b"x").as_bytes()))).await;
+
+        let growth_kib = server.peak_memory_kib() - memory_before;
+        assert!(growth_kib < 24 << 10, "the peak grew by {growth_kib} KiB");
+        let calls = server.io_calls() - calls_before;
+        assert!(calls < RECORDS as u64 / 10, "{calls} reads and writes");
+        for name in ["literals-3", "app"] {
+            assert!(fleet.get_response(&format!("/names/{name}")).await.bytes().await.unwrap() == content, "{name}");
+        }
     }
 }

@@ -11,82 +11,6 @@ use shared::wire::rest::FileOut;
 
 use crate::access::add_user_with_token;
 
-#[tokio::test]
-async fn own_name_with_its_owner_is_refused_if_it_exists_or_is_deployed() {
-    let fleet = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let _web = fleet.peer("web", &["--deploy", &format!("alice/site={}", workspace.path("live").display())]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
-    workspace.write("app", "one");
-    workspace.refuses("push app --name alice/site", "omit the owner: --name site");
-    workspace.run("push app");
-    workspace.refuses("push app --name alice/app", "omit the owner: --name app");
-    workspace.refuses("push app --name app\u{a0}", "stray spaces");
-    workspace.refuses("rm alice/app", "omit the owner");
-    assert_eq!(workspace.run("history alice/app"), workspace.run("history app"));
-    for command in ["pull", "rm", "history", "rollback"] {
-        workspace.refuses(&format!("{command} alice/app --user bob"), "pass --user alice");
-        for name in ["apq", "alice/apq", "web/app"] {
-            workspace.refuses(&format!("{command} {name}"), &format!("no file named {name}; list names"));
-        }
-    }
-    assert!(workspace.expect(0, "push app --name alice/site --user bob").stderr.contains("pass --user alice"));
-
-    for name in ["alice/notes", "notes", "alice/notes"] {
-        workspace.run(&format!("push app --name {name}"));
-    }
-    let names: Vec<String> = workspace.json::<Vec<FileOut>>("ls").into_iter().map(|file| file.filename).collect();
-    assert_eq!(names, ["alice/notes", "app", "notes"]);
-}
-
-#[tokio::test]
-async fn admin_addresses_other_owners_and_the_audit_log_names_both() {
-    let fleet = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let _web = fleet.peer("web", &["--deploy", &format!("ci/site={}", workspace.path("live").display())]);
-    fleet.wait_for_machine("web", MachineState::Online).await;
-    let admin = add_user_with_token(fleet.server.dir(), "oncall", UserRole::Admin);
-    let ci = add_user_with_token(fleet.server.dir(), "ci", UserRole::User);
-    let other = add_user_with_token(fleet.server.dir(), "alice", UserRole::User);
-    let run = |token: &str, status, args: &str| {
-        let output =
-            workspace.command(args).env_remove("GRAPEVINE_USER").env("GRAPEVINE_TOKEN", token).output().unwrap();
-        assert_eq!(output.status.code(), Some(status), "{args}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let audited = || {
-        let log = fs::read_to_string(fleet.server.dir().join("audit.log")).unwrap();
-        let last: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
-        json!([last["actor"], last["user"], last["name"], last["version"]])
-    };
-
-    workspace.write("site", "one");
-    run(&ci, 2, "push site --name ci/site");
-    run(&admin, 0, "push site --name ci/site --wait");
-    assert_eq!(audited(), json!(["oncall", "ci", "site", 1]));
-    workspace.write("site", "two");
-    run(&ci, 0, "push site");
-    assert_eq!(audited(), json!(["ci", "ci", "site", 2]));
-    run(&admin, 0, "rollback ci/site --to v1");
-    assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
-    run(&admin, 0, "status ci/site --version v3 --wait");
-    assert_eq!(workspace.read("live"), "one");
-    assert_eq!(run(&admin, 0, "pull ci/site - --version v2"), "two");
-    assert_eq!(run(&admin, 0, "history ci/site").lines().count(), 4);
-
-    run(&other, 2, "rm ci/site");
-    run(&other, 1, "rm site --user ci");
-    assert_eq!(audited(), json!(["alice", "ci", null, null]));
-    for (token, count) in [(&admin, 1), (&ci, 1), (&other, 0)] {
-        let request = reqwest::Client::new().get(format!("{}/machines?deploys=ci/site", fleet.url)).bearer_auth(token);
-        assert_eq!(request.send().await.unwrap().json::<Vec<Value>>().await.unwrap().len(), count);
-    }
-    run(&admin, 2, "rm ci/site --user alice");
-    run(&admin, 0, "rm ci/site");
-    assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
-    assert_eq!([run(&ci, 0, "ls --json").trim(), run(&admin, 0, "ls --json").trim()], ["[]", "[]"]);
-}
-
 #[test]
 fn admin_is_pointed_to_the_owner_instead_of_creating_a_second_name() {
     let fleet = Fleet::open(0, &[]);
@@ -124,4 +48,85 @@ async fn user_name_need_not_be_ascii() {
     workspace.write("app", "one");
     workspace.run("push app --user josé");
     assert_eq!(workspace.json::<Vec<FileOut>>("ls --user josé")[0].filename, "app");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn own_name_with_its_owner_is_refused_if_it_exists_or_is_deployed() {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let _web = fleet.peer("web", &["--deploy", &format!("alice/site={}", workspace.path("live").display())]);
+        fleet.wait_for_machine("web", MachineState::Online).await;
+        workspace.write("app", "one");
+        workspace.refuses("push app --name alice/site", "omit the owner: --name site");
+        workspace.run("push app");
+        workspace.refuses("push app --name alice/app", "omit the owner: --name app");
+        workspace.refuses("push app --name app\u{a0}", "stray spaces");
+        workspace.refuses("rm alice/app", "omit the owner");
+        assert_eq!(workspace.run("history alice/app"), workspace.run("history app"));
+        for command in ["pull", "rm", "history", "rollback"] {
+            workspace.refuses(&format!("{command} alice/app --user bob"), "pass --user alice");
+            for name in ["apq", "alice/apq", "web/app"] {
+                workspace.refuses(&format!("{command} {name}"), &format!("no file named {name}; list names"));
+            }
+        }
+        assert!(workspace.expect(0, "push app --name alice/site --user bob").stderr.contains("pass --user alice"));
+
+        for name in ["alice/notes", "notes", "alice/notes"] {
+            workspace.run(&format!("push app --name {name}"));
+        }
+        let names: Vec<String> = workspace.json::<Vec<FileOut>>("ls").into_iter().map(|file| file.filename).collect();
+        assert_eq!(names, ["alice/notes", "app", "notes"]);
+    }
+
+    #[tokio::test]
+    async fn admin_addresses_other_owners_and_the_audit_log_names_both() {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let _web = fleet.peer("web", &["--deploy", &format!("ci/site={}", workspace.path("live").display())]);
+        fleet.wait_for_machine("web", MachineState::Online).await;
+        let admin = add_user_with_token(fleet.server.dir(), "oncall", UserRole::Admin);
+        let ci = add_user_with_token(fleet.server.dir(), "ci", UserRole::User);
+        let other = add_user_with_token(fleet.server.dir(), "alice", UserRole::User);
+        let run = |token: &str, status, args: &str| {
+            let output =
+                workspace.command(args).env_remove("GRAPEVINE_USER").env("GRAPEVINE_TOKEN", token).output().unwrap();
+            assert_eq!(output.status.code(), Some(status), "{args}: {output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let audited = || {
+            let log = fs::read_to_string(fleet.server.dir().join("audit.log")).unwrap();
+            let last: Value = serde_json::from_str(log.lines().last().unwrap()).unwrap();
+            json!([last["actor"], last["user"], last["name"], last["version"]])
+        };
+
+        workspace.write("site", "one");
+        run(&ci, 2, "push site --name ci/site");
+        run(&admin, 0, "push site --name ci/site --wait");
+        assert_eq!(audited(), json!(["oncall", "ci", "site", 1]));
+        workspace.write("site", "two");
+        run(&ci, 0, "push site");
+        assert_eq!(audited(), json!(["ci", "ci", "site", 2]));
+        run(&admin, 0, "rollback ci/site --to v1");
+        assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
+        run(&admin, 0, "status ci/site --version v3 --wait");
+        assert_eq!(workspace.read("live"), "one");
+        assert_eq!(run(&admin, 0, "pull ci/site - --version v2"), "two");
+        assert_eq!(run(&admin, 0, "history ci/site").lines().count(), 4);
+
+        run(&other, 2, "rm ci/site");
+        run(&other, 1, "rm site --user ci");
+        assert_eq!(audited(), json!(["alice", "ci", null, null]));
+        for (token, count) in [(&admin, 1), (&ci, 1), (&other, 0)] {
+            let request =
+                reqwest::Client::new().get(format!("{}/machines?deploys=ci/site", fleet.url)).bearer_auth(token);
+            assert_eq!(request.send().await.unwrap().json::<Vec<Value>>().await.unwrap().len(), count);
+        }
+        run(&admin, 2, "rm ci/site --user alice");
+        run(&admin, 0, "rm ci/site");
+        assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
+        assert_eq!([run(&ci, 0, "ls --json").trim(), run(&admin, 0, "ls --json").trim()], ["[]", "[]"]);
+    }
 }

@@ -27,30 +27,6 @@ fn push(fleet: &Fleet, content: &[u8]) -> Proxy {
     counting
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn each_edit_costs_one_block_in_content_that_exceeds_the_window() {
-    const SIZE: usize = 64 * MIB;
-    let ops = Ops::new();
-    let fleet = Fleet::open(0, &ops.flags());
-    push(&fleet, &stamped(1, SIZE));
-
-    let traffic = push(&fleet, &[&b"shifted"[..], &stamped(2, SIZE)].concat());
-    let edits = SIZE as u64 / 10_000;
-    assert!(traffic.request_bytes() < edits * 560, "{}", traffic.request_bytes());
-    assert!(traffic.response_bytes() < SIZE as u64 / 55, "no checksum comes twice: {}", traffic.response_bytes());
-    let saved = ops.metrics().await[r#"grapevine_patch_saved_bytes_total{transfer="upload"}"#];
-    assert!((63e6..64e6).contains(&saved), "{saved}");
-}
-
-#[test]
-fn patches_resume_behind_a_deletion_that_exceeds_the_window() {
-    let fleet = Fleet::open(0, &[]);
-    push(&fleet, &[random_bytes(2, 48 * MIB), stamped(1, 16 * MIB)].concat());
-
-    let traffic = push(&fleet, &stamped(2, 16 * MIB));
-    assert!(traffic.request_bytes() < 7 * MIB as u64, "{}", traffic.request_bytes());
-}
-
 #[test]
 fn push_survives_lost_checksums_and_a_replaced_base() {
     let fleet = Fleet::open(0, &[]);
@@ -77,33 +53,6 @@ fn push_survives_lost_checksums_and_a_replaced_base() {
         workspace.run("pull app copy");
         assert!(fs::read(workspace.path("copy")).unwrap() == content(stamp), "{request}");
     }
-}
-
-#[test]
-fn push_does_without_checksums_that_never_arrive() {
-    let fleet = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    push(&fleet, &stamped(0, 2 * MIB));
-    workspace.write("app", stamped(1, 2 * MIB));
-
-    let proxy = Proxy::start(fleet.port);
-    let outcome =
-        workspace.run_interrupted("push app", proxy.interrupt("GET /checksums", Interruption::Pause(0)), || {
-            wait_for("whole chunks are uploaded", || proxy.request_bytes() > 2 * MIB as u64);
-        });
-
-    assert_eq!(outcome.status, Some(0), "{outcome:?}");
-    workspace.run("pull app copy");
-    assert!(fs::read(workspace.path("copy")).unwrap() == stamped(1, 2 * MIB));
-}
-
-#[test]
-fn patches_resume_behind_new_content() {
-    let fleet = Fleet::open(0, &[]);
-    push(&fleet, &[random_bytes(2, 3 * MIB), stamped(1, 16 * MIB)].concat());
-
-    let traffic = push(&fleet, &[random_bytes(3, 3 * MIB), stamped(2, 16 * MIB)].concat());
-    assert!(traffic.request_bytes() < 7 * MIB as u64, "{}", traffic.request_bytes());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -154,4 +103,59 @@ async fn server_verifies_and_bounds_each_patch() {
         assert_eq!(request.body(body).send().await.unwrap().status(), status, "{name}: {len} bytes from {from}");
     }
     assert_eq!(fleet.get_response("/names/app").await.bytes().await.unwrap(), old[..1024]);
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_edit_costs_one_block_in_content_that_exceeds_the_window() {
+        const SIZE: usize = 64 * MIB;
+        let ops = Ops::new();
+        let fleet = Fleet::open(0, &ops.flags());
+        push(&fleet, &stamped(1, SIZE));
+
+        let traffic = push(&fleet, &[&b"shifted"[..], &stamped(2, SIZE)].concat());
+        let edits = SIZE as u64 / 10_000;
+        assert!(traffic.request_bytes() < edits * 560, "{}", traffic.request_bytes());
+        assert!(traffic.response_bytes() < SIZE as u64 / 55, "no checksum comes twice: {}", traffic.response_bytes());
+        let saved = ops.metrics().await[r#"grapevine_patch_saved_bytes_total{transfer="upload"}"#];
+        assert!((63e6..64e6).contains(&saved), "{saved}");
+    }
+
+    #[test]
+    fn patches_resume_behind_a_deletion_that_exceeds_the_window() {
+        let fleet = Fleet::open(0, &[]);
+        push(&fleet, &[random_bytes(2, 48 * MIB), stamped(1, 16 * MIB)].concat());
+
+        let traffic = push(&fleet, &stamped(2, 16 * MIB));
+        assert!(traffic.request_bytes() < 7 * MIB as u64, "{}", traffic.request_bytes());
+    }
+
+    #[test]
+    fn push_does_without_checksums_that_never_arrive() {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        push(&fleet, &stamped(0, 2 * MIB));
+        workspace.write("app", stamped(1, 2 * MIB));
+
+        let proxy = Proxy::start(fleet.port);
+        let outcome =
+            workspace.run_interrupted("push app", proxy.interrupt("GET /checksums", Interruption::Pause(0)), || {
+                wait_for("whole chunks are uploaded", || proxy.request_bytes() > 2 * MIB as u64);
+            });
+
+        assert_eq!(outcome.status, Some(0), "{outcome:?}");
+        workspace.run("pull app copy");
+        assert!(fs::read(workspace.path("copy")).unwrap() == stamped(1, 2 * MIB));
+    }
+
+    #[test]
+    fn patches_resume_behind_new_content() {
+        let fleet = Fleet::open(0, &[]);
+        push(&fleet, &[random_bytes(2, 3 * MIB), stamped(1, 16 * MIB)].concat());
+
+        let traffic = push(&fleet, &[random_bytes(3, 3 * MIB), stamped(2, 16 * MIB)].concat());
+        assert!(traffic.request_bytes() < 7 * MIB as u64, "{}", traffic.request_bytes());
+    }
 }

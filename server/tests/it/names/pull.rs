@@ -101,53 +101,6 @@ fn killed_download_leaves_nothing() {
 }
 
 #[test]
-fn interrupted_unpacking_is_undone_and_does_not_block_the_next_pull() {
-    const FILES: usize = 3000;
-    // Syncing and deleting this many files is slow on a real disk.
-    let Some(disk) = small_disk(16) else { return };
-    let fleet = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    for number in 0..FILES {
-        workspace.write(&format!("site/{number}"), "");
-    }
-    workspace.run("push site");
-    for (parent, destination) in [("filled", "filled"), ("parent", "parent/new")] {
-        let parent = disk.join(parent);
-        let destination = disk.join(destination);
-        fs::create_dir(&parent).unwrap();
-        let args = format!("pull site {}", destination.display());
-        // The pull runs in short steps, so that it is stopped when the test sees its first file.
-        let freeze_while_unpacking = || {
-            let pull = workspace.command(&args).spawn().unwrap();
-            let polling = Polling::start();
-            while !entries(&parent).first().is_some_and(|staging| parent.join(staging).join("0").exists()) {
-                assert!(polling.has_time(), "the pull did not unpack");
-                signal(&pull, Signal::CONT);
-                #[expect(clippy::disallowed_methods, reason = "the step must be shorter than a poll")]
-                std::thread::sleep(Duration::from_millis(2));
-                signal(&pull, Signal::STOP);
-            }
-            pull
-        };
-
-        let pull = freeze_while_unpacking();
-        workspace.refuses(&args, "another pull is writing to");
-        signal(&pull, Signal::INT);
-        signal(&pull, Signal::CONT);
-        let outcome = Outcome::from(pull.wait_with_output().unwrap());
-        assert!(outcome.status == Some(1) && outcome.stderr.contains("interrupted"), "{outcome:?}");
-        assert_eq!(entries(&parent), [""; 0]);
-
-        let mut pull = freeze_while_unpacking();
-        pull.kill().unwrap();
-        pull.wait().unwrap();
-        workspace.run(&args);
-        assert_eq!(entries(&destination).len(), FILES);
-        assert!(entries(&parent).iter().all(|name| !name.starts_with('.')));
-    }
-}
-
-#[test]
 fn unprivileged_user_fills_a_volume_of_another_owner() {
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
@@ -209,4 +162,55 @@ fn links_to_standard_output_get_only_the_content() {
     assert!(workspace.command("pull app /dev/stdout").stdout(log).status().unwrap().success());
     assert_eq!(workspace.read("log"), "earlier content");
     assert_eq!(workspace.run("pull app /dev/null"), "app v1: saved as /dev/null\n");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn interrupted_unpacking_is_undone_and_does_not_block_the_next_pull() {
+        const FILES: usize = 3000;
+        // Syncing and deleting this many files is slow on a real disk.
+        let Some(disk) = small_disk(16) else { return };
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        for number in 0..FILES {
+            workspace.write(&format!("site/{number}"), "");
+        }
+        workspace.run("push site");
+        for (parent, destination) in [("filled", "filled"), ("parent", "parent/new")] {
+            let parent = disk.join(parent);
+            let destination = disk.join(destination);
+            fs::create_dir(&parent).unwrap();
+            let args = format!("pull site {}", destination.display());
+            // The pull runs in short steps, so that it is stopped when the test sees its first file.
+            let freeze_while_unpacking = || {
+                let pull = workspace.command(&args).spawn().unwrap();
+                let polling = Polling::start();
+                while !entries(&parent).first().is_some_and(|staging| parent.join(staging).join("0").exists()) {
+                    assert!(polling.has_time(), "the pull did not unpack");
+                    signal(&pull, Signal::CONT);
+                    #[expect(clippy::disallowed_methods, reason = "the step must be shorter than a poll")]
+                    std::thread::sleep(Duration::from_millis(2));
+                    signal(&pull, Signal::STOP);
+                }
+                pull
+            };
+
+            let pull = freeze_while_unpacking();
+            workspace.refuses(&args, "another pull is writing to");
+            signal(&pull, Signal::INT);
+            signal(&pull, Signal::CONT);
+            let outcome = Outcome::from(pull.wait_with_output().unwrap());
+            assert!(outcome.status == Some(1) && outcome.stderr.contains("interrupted"), "{outcome:?}");
+            assert_eq!(entries(&parent), [""; 0]);
+
+            let mut pull = freeze_while_unpacking();
+            pull.kill().unwrap();
+            pull.wait().unwrap();
+            workspace.run(&args);
+            assert_eq!(entries(&destination).len(), FILES);
+            assert!(entries(&parent).iter().all(|name| !name.starts_with('.')));
+        }
+    }
 }

@@ -146,38 +146,42 @@ fn fedoras_browser_is_accepted_and_ubuntus_snap_is_recognised() {
     assert!(is_snap(&home.path("bin/chromium-browser")) && is_snap(&home.path("bin/chromium")));
 }
 
-/// Runs the real nextest on a small crate, one of whose tests calls back into this one to lack a prerequisite.
-#[test]
-fn missing_prerequisite_is_skipped_by_name_and_fails_in_ci() {
-    const TESTS: &str = r#"
+mod slow {
+    use super::*;
+
+    /// Runs the real nextest on a small crate, one of whose tests calls back into this one to lack a prerequisite.
+    #[test]
+    fn missing_prerequisite_is_skipped_by_name_and_fails_in_ci() {
+        const TESTS: &str = r#"
         #[test] fn passes() {}
         #[test] fn fails() { panic!("wrong result") }
         #[test] fn lacks() { assert!(std::process::Command::new("lack").status().unwrap().success()) }"#;
-    if std::env::var_os("TEST_LACKS").is_some() {
-        missing("a tape drive");
+        if std::env::var_os("TEST_LACKS").is_some() {
+            missing("a tape drive");
+        }
+        let home = Home::new();
+        home.write("Cargo.toml", "[package]\nname = 'sample'\nedition = '2024'\n[workspace]\n");
+        home.write("src/lib.rs", TESTS);
+        home.write(".config/nextest.toml", "[profile.default]\nstatus-level = 'pass'\nfail-fast = false\n");
+        let this_program = std::env::current_exe().unwrap();
+        home.stub("lack", &format!("TEST_LACKS=1 exec '{}' missing_prerequisite_is_skipped", this_program.display()));
+        symlink(program("cargo-nextest"), home.path("bin/cargo-nextest")).unwrap();
+        // rustup's proxies find no toolchain in another home directory.
+        let run = |command: &str| home.run(&format!("PATH=$(dirname '{}'):$PATH {command}", env!("CARGO")));
+
+        let skipped = run("scripts/test-run.sh passes lacks");
+        assert!(skipped.status == Some(0) && !skipped.stdout.contains("PASS"), "{skipped:?}");
+        assert!(skipped.stdout.contains("because they need a tape drive:\n    lacks\n"), "{skipped:?}");
+        assert!(skipped.stdout.ends_with("make test-skipped\n\ntests: 1 passed, 0 failed, 1 skipped\n"), "{skipped:?}");
+
+        run("scripts/test-run.sh passes");
+        assert_eq!(fs::read_to_string(home.path("target/skipped-tests.txt")).unwrap(), "a tape drive\tlacks\n");
+
+        let failed = run("scripts/test-run.sh");
+        assert!(failed.status != Some(0) && failed.stdout.contains("wrong result"), "{failed:?}");
+        assert!(failed.stdout.ends_with("tests: 1 passed, 1 failed, 1 skipped\n"), "{failed:?}");
+
+        let strict = run("CI=true scripts/test-run.sh passes lacks");
+        assert!(strict.status != Some(0) && strict.stdout.ends_with("1 passed, 1 failed, 0 skipped\n"), "{strict:?}");
     }
-    let home = Home::new();
-    home.write("Cargo.toml", "[package]\nname = 'sample'\nedition = '2024'\n[workspace]\n");
-    home.write("src/lib.rs", TESTS);
-    home.write(".config/nextest.toml", "[profile.default]\nstatus-level = 'pass'\nfail-fast = false\n");
-    let this_program = std::env::current_exe().unwrap();
-    home.stub("lack", &format!("TEST_LACKS=1 exec '{}' missing_prerequisite_is_skipped", this_program.display()));
-    symlink(program("cargo-nextest"), home.path("bin/cargo-nextest")).unwrap();
-    // rustup's proxies find no toolchain in another home directory.
-    let run = |command: &str| home.run(&format!("PATH=$(dirname '{}'):$PATH {command}", env!("CARGO")));
-
-    let skipped = run("scripts/test-run.sh passes lacks");
-    assert!(skipped.status == Some(0) && !skipped.stdout.contains("PASS"), "{skipped:?}");
-    assert!(skipped.stdout.contains("because they need a tape drive:\n    lacks\n"), "{skipped:?}");
-    assert!(skipped.stdout.ends_with("make test-skipped\n\ntests: 1 passed, 0 failed, 1 skipped\n"), "{skipped:?}");
-
-    run("scripts/test-run.sh passes");
-    assert_eq!(fs::read_to_string(home.path("target/skipped-tests.txt")).unwrap(), "a tape drive\tlacks\n");
-
-    let failed = run("scripts/test-run.sh");
-    assert!(failed.status != Some(0) && failed.stdout.contains("wrong result"), "{failed:?}");
-    assert!(failed.stdout.ends_with("tests: 1 passed, 1 failed, 1 skipped\n"), "{failed:?}");
-
-    let strict = run("CI=true scripts/test-run.sh passes lacks");
-    assert!(strict.status != Some(0) && strict.stdout.ends_with("1 passed, 1 failed, 0 skipped\n"), "{strict:?}");
 }

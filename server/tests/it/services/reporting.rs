@@ -29,26 +29,6 @@ async fn start_shop(fleet: &Fleet, machines: usize) -> Site {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_machine_is_announced_once_and_a_drained_or_held_one_never() {
-    let receiver = Receiver::start().await;
-    let mut fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
-    fleet.server.variables.push(timers_divided_by(3));
-    fleet.server.restart();
-    let mut site = start_shop(&fleet, 4).await;
-    site.workspace.run("machines drain web-1 --wait 1m");
-    site.workspace.run("machines hold web-2");
-
-    site.machines[..3].iter_mut().for_each(Node::kill);
-    let lost = receiver.expect(&[MachinesOffline]).await;
-    assert_eq!([lost.machines, lost.services], [["web-3"], ["shop"]]);
-    let text = "web-3 is offline; other machines still deploy alice/code, alice/env, alice/fleet ";
-    assert!(lost.text.starts_with(text), "{}", lost.text);
-
-    site.machines[..3].iter_mut().for_each(Node::restart);
-    assert_eq!(receiver.expect(&[MachinesOffline, MachinesOnline]).await.machines, ["web-3"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn set_is_announced_once_with_a_link_to_its_first_name() {
     let receiver = Receiver::start().await;
     let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
@@ -85,68 +65,92 @@ async fn metrics_count_services_and_names_by_their_verdict() {
     assert!(["shop", "alice", "web-"].iter().all(|name| !text.contains(name)), "{text}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn halted_version_that_a_fix_overtakes_has_failed_only_where_it_ran() {
-    let fleet = Fleet::cluster(0, &[]);
-    let site = start_shop(&fleet, 3).await;
-    // A first version has no rollout, so it is published although it fails.
-    site.workspace.run("rm code");
-    site.push("code", "bad", " --wait 1m", 1);
-    site.push("code", "fixed", " --wait 1m", 0);
+mod slow {
+    use super::*;
 
-    let history: Vec<VersionOut> = site.workspace.json("history code");
-    let outcomes: Vec<_> = history.iter().filter_map(|it| it.outcome).map(|it| (it.live, it.failed)).collect();
-    assert_eq!(outcomes, [(3, 0), (0, 1)]);
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn dead_machine_is_announced_once_and_a_drained_or_held_one_never() {
+        let receiver = Receiver::start().await;
+        let mut fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
+        fleet.server.variables.push(timers_divided_by(3));
+        fleet.server.restart();
+        let mut site = start_shop(&fleet, 4).await;
+        site.workspace.run("machines drain web-1 --wait 1m");
+        site.workspace.run("machines hold web-2");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn removed_service_is_no_failure_but_a_push_to_it_is_no_success() {
-    let mut fleet = Fleet::cluster(0, &[]);
-    let site = start_shop(&fleet, 2).await;
-    site.push("code", "bad", " --wait 1m", 1);
-    define_shop(&site, "removed = true\nstop = 'true'");
-    site.wait_for_status("--wait 1s", "1 of 3 files complete, 2 no longer deployed; ").await;
+        site.machines[..3].iter_mut().for_each(Node::kill);
+        let lost = receiver.expect(&[MachinesOffline]).await;
+        assert_eq!([lost.machines, lost.services], [["web-3"], ["shop"]]);
+        let text = "web-3 is offline; other machines still deploy alice/code, alice/env, alice/fleet ";
+        assert!(lost.text.starts_with(text), "{}", lost.text);
 
-    fleet.server.stop();
-    fleet.server.restart();
-    site.workspace.run("status --wait 1m");
-    assert!(site.workspace.run("status code").starts_with("code v1: no longer deployed on any machine\n"));
-    site.workspace.expect(3, "status code --min 1");
+        site.machines[..3].iter_mut().for_each(Node::restart);
+        assert_eq!(receiver.expect(&[MachinesOffline, MachinesOnline]).await.machines, ["web-3"]);
+    }
 
-    site.push("env", "red", " --wait 1s", 3);
-    site.push("env", "blue", " --wait 1s", 3);
-    site.workspace.expect(1, "status env");
-    site.workspace.expect(1, "status");
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn halted_version_that_a_fix_overtakes_has_failed_only_where_it_ran() {
+        let fleet = Fleet::cluster(0, &[]);
+        let site = start_shop(&fleet, 3).await;
+        // A first version has no rollout, so it is published although it fails.
+        site.workspace.run("rm code");
+        site.push("code", "bad", " --wait 1m", 1);
+        site.push("code", "fixed", " --wait 1m", 0);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn service_whose_machines_are_all_held_or_forgotten_is_not_removed() {
-    let fleet = Fleet::cluster(0, &[]);
-    let mut site = start_shop(&fleet, 1).await;
-    let _other = fleet.new_machine("db").flags(&["--config-from", "alice/fleet"]).start().await;
-    site.machines[0].stop();
-    fleet.wait_for_machine("web-1", MachineState::Stopped).await;
+        let history: Vec<VersionOut> = site.workspace.json("history code");
+        let outcomes: Vec<_> = history.iter().filter_map(|it| it.outcome).map(|it| (it.live, it.failed)).collect();
+        assert_eq!(outcomes, [(3, 0), (0, 1)]);
+    }
 
-    for command in ["machines hold web-1", "machines forget web-1"] {
-        site.workspace.run(command);
-        site.workspace.expect(1, "status code");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn removed_service_is_no_failure_but_a_push_to_it_is_no_success() {
+        let mut fleet = Fleet::cluster(0, &[]);
+        let site = start_shop(&fleet, 2).await;
+        site.push("code", "bad", " --wait 1m", 1);
+        define_shop(&site, "removed = true\nstop = 'true'");
+        site.wait_for_status("--wait 1s", "1 of 3 files complete, 2 no longer deployed; ").await;
+
+        fleet.server.stop();
+        fleet.server.restart();
+        site.workspace.run("status --wait 1m");
+        assert!(site.workspace.run("status code").starts_with("code v1: no longer deployed on any machine\n"));
+        site.workspace.expect(3, "status code --min 1");
+
+        site.push("env", "red", " --wait 1s", 3);
+        site.push("env", "blue", " --wait 1s", 3);
+        site.workspace.expect(1, "status env");
         site.workspace.expect(1, "status");
     }
-}
 
-#[tokio::test(flavor = "multi_thread")]
-async fn machine_keeps_its_suffix_and_is_found_without_it_once_that_is_unambiguous() {
-    let fleet = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let mut machines = [(); 2].map(|()| fleet.peer("web-1", &[]));
-    let names = machines.each_ref().map(|machine| format!("web-1:{}", machine.socket_addr().port()));
-    for (machine, name) in machines.iter_mut().zip(&names) {
-        fleet.wait_for_machine(name, MachineState::Online).await;
-        machine.stop();
-        fleet.wait_for_machine(name, MachineState::Stopped).await;
+    #[tokio::test(flavor = "multi_thread")]
+    async fn service_whose_machines_are_all_held_or_forgotten_is_not_removed() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut site = start_shop(&fleet, 1).await;
+        let _other = fleet.new_machine("db").flags(&["--config-from", "alice/fleet"]).start().await;
+        site.machines[0].stop();
+        fleet.wait_for_machine("web-1", MachineState::Stopped).await;
+
+        for command in ["machines hold web-1", "machines forget web-1"] {
+            site.workspace.run(command);
+            site.workspace.expect(1, "status code");
+            site.workspace.expect(1, "status");
+        }
     }
 
-    workspace.refuses("machines forget web-1", "did you mean web-1:");
-    workspace.run(&format!("machines forget {}", names[0]));
-    assert!(workspace.run("machines forget web-1").starts_with(&format!("Forgot machine {} ", names[1])));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn machine_keeps_its_suffix_and_is_found_without_it_once_that_is_unambiguous() {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let mut machines = [(); 2].map(|()| fleet.peer("web-1", &[]));
+        let names = machines.each_ref().map(|machine| format!("web-1:{}", machine.socket_addr().port()));
+        for (machine, name) in machines.iter_mut().zip(&names) {
+            fleet.wait_for_machine(name, MachineState::Online).await;
+            machine.stop();
+            fleet.wait_for_machine(name, MachineState::Stopped).await;
+        }
+
+        workspace.refuses("machines forget web-1", "did you mean web-1:");
+        workspace.run(&format!("machines forget {}", names[0]));
+        assert!(workspace.run("machines forget web-1").starts_with(&format!("Forgot machine {} ", names[1])));
+    }
 }

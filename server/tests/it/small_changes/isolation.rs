@@ -269,21 +269,25 @@ async fn run(disk: PathBuf, has_hard_links: bool, must_be_isolated: bool) {
     run.check_writes().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_done_to_one_release_changes_another() {
-    let Some(disk) = small_disk(DISK_MIB) else { return };
-    run(disk, false, true).await;
-}
+mod slow {
+    use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn releases_with_hard_links_become_exact_again() {
-    let Some(disk) = small_disk(DISK_MIB) else { return };
-    run(disk, true, false).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nothing_done_to_one_release_changes_another() {
+        let Some(disk) = small_disk(DISK_MIB) else { return };
+        run(disk, false, true).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn releases_with_hard_links_fail_the_checks_of_the_default() {
-    let Some(disk) = small_disk(DISK_MIB) else { return };
-    let panic = AssertUnwindSafe(run(disk, true, true)).catch_unwind().await.unwrap_err();
-    assert!(panic.downcast_ref::<String>().unwrap().contains(OTHER_RELEASE_CHANGED));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn releases_with_hard_links_become_exact_again() {
+        let Some(disk) = small_disk(DISK_MIB) else { return };
+        run(disk, true, false).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn releases_with_hard_links_fail_the_checks_of_the_default() {
+        let Some(disk) = small_disk(DISK_MIB) else { return };
+        let panic = AssertUnwindSafe(run(disk, true, true)).catch_unwind().await.unwrap_err();
+        assert!(panic.downcast_ref::<String>().unwrap().contains(OTHER_RELEASE_CHANGED));
+    }
 }

@@ -50,73 +50,77 @@ impl Versions {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn chunk_from_a_peer_repairs_every_version_for_a_rollback_and_a_backup() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let _peer = deploying_peer(&fleet, &workspace, &[]).await;
-    let versions = Versions::push(&workspace, " --wait 1m");
-    let stored = stored_bytes(fleet.server.dir());
-    edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
-    versions.expect_repair(&fleet).await;
-    assert!(stored_bytes(fleet.server.dir()) < stored + 4 * MIB, "the versions still share their data");
+mod slow {
+    use super::*;
 
-    workspace.run("rollback site --to 2 --wait 1m");
-    assert!(workspace.path("live/d1/new").exists() && !workspace.path("live/d2/new").exists());
-    workspace.run(&format!("backup backup --data-dir {}", fleet.server.dir().display()));
-    workspace.run("backup backup --verify");
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn chunk_from_a_peer_repairs_every_version_for_a_rollback_and_a_backup() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let _peer = deploying_peer(&fleet, &workspace, &[]).await;
+        let versions = Versions::push(&workspace, " --wait 1m");
+        let stored = stored_bytes(fleet.server.dir());
+        edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
+        versions.expect_repair(&fleet).await;
+        assert!(stored_bytes(fleet.server.dir()) < stored + 4 * MIB, "the versions still share their data");
 
-#[tokio::test(flavor = "multi_thread")]
-async fn truncated_pack_is_repaired_in_every_version() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let _peer = deploying_peer(&fleet, &workspace, &[]).await;
-    let versions = Versions::push(&workspace, " --wait 1m");
-    File::options().write(true).open(largest_pack(fleet.server.dir())).unwrap().set_len(6 * MIB).unwrap();
-    versions.expect_repair(&fleet).await;
-}
+        workspace.run("rollback site --to 2 --wait 1m");
+        assert!(workspace.path("live/d1/new").exists() && !workspace.path("live/d2/new").exists());
+        workspace.run(&format!("backup backup --data-dir {}", fleet.server.dir().display()));
+        workspace.run("backup backup --verify");
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn pushing_the_latest_version_again_repairs_the_older_ones() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let versions = Versions::push(&workspace, "");
-    edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
-    assert!(!versions.is_intact(&fleet, 2).await);
-    fleet.server.process().wait_for_log(blake3::hash(&versions.archives[3]).to_string());
-    workspace.run("push site --rescan");
-    versions.wait_until_intact(&fleet).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn truncated_pack_is_repaired_in_every_version() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let _peer = deploying_peer(&fleet, &workspace, &[]).await;
+        let versions = Versions::push(&workspace, " --wait 1m");
+        File::options().write(true).open(largest_pack(fleet.server.dir())).unwrap().set_len(6 * MIB).unwrap();
+        versions.expect_repair(&fleet).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn steps_in_the_manual_repair_a_server_from_its_backup() {
-    let mut fleet = Fleet::cluster(1, &[]);
-    let workspace = Workspace::new(&fleet);
-    let mut versions = Versions::push(&workspace, " --wait 1m");
-    std::os::unix::fs::symlink(fleet.server.dir(), workspace.path("grapevine-data")).unwrap();
-    workspace.run("backup grapevine-backup");
-    // The backup lacks this version, and no peer has it once it is superseded.
-    workspace.write("site/d5/new", "newer");
-    workspace.run("push site --wait 1m");
-    versions.archives.push(archive(&workspace.path("site")));
-    workspace.run("rollback site --to 1 --wait 1m");
-    fleet.server.stop();
-    edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn pushing_the_latest_version_again_repairs_the_older_ones() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let versions = Versions::push(&workspace, "");
+        edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
+        assert!(!versions.is_intact(&fleet, 2).await);
+        fleet.server.process().wait_for_log(blake3::hash(&versions.archives[3]).to_string());
+        workspace.run("push site --rescan");
+        versions.wait_until_intact(&fleet).await;
+    }
 
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/BACKUP.md")).unwrap();
-    let section = page.split("\n## ").find(|section| section.starts_with("Repair content from a backup")).unwrap();
-    let blocks = section.split("```").skip(1).step_by(2).map(|block| block.trim_start_matches("sh"));
-    let binaries = Path::new(env!("CARGO_BIN_EXE_grapevine")).parent().unwrap();
-    let script = format!("PATH={}:$PATH{}", binaries.display(), blocks.collect::<String>());
-    let done =
-        Outcome::from(Command::new("sh").args(["-ec", &script]).current_dir(workspace.path("")).output().unwrap());
-    assert!(done.stdout.contains("; restored"), "{done:?}");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn steps_in_the_manual_repair_a_server_from_its_backup() {
+        let mut fleet = Fleet::cluster(1, &[]);
+        let workspace = Workspace::new(&fleet);
+        let mut versions = Versions::push(&workspace, " --wait 1m");
+        std::os::unix::fs::symlink(fleet.server.dir(), workspace.path("grapevine-data")).unwrap();
+        workspace.run("backup grapevine-backup");
+        // The backup lacks this version, and no peer has it once it is superseded.
+        workspace.write("site/d5/new", "newer");
+        workspace.run("push site --wait 1m");
+        versions.archives.push(archive(&workspace.path("site")));
+        workspace.run("rollback site --to 1 --wait 1m");
+        fleet.server.stop();
+        edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
 
-    fleet.server.restart();
-    versions.wait_until_intact(&fleet).await;
-    workspace.run("status site --wait 1m");
-    fs::remove_dir_all(workspace.path("grapevine-data/contents/damaged")).unwrap();
-    fleet.server.stop();
-    workspace.run("fsck");
+        let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/BACKUP.md")).unwrap();
+        let section = page.split("\n## ").find(|section| section.starts_with("Repair content from a backup")).unwrap();
+        let blocks = section.split("```").skip(1).step_by(2).map(|block| block.trim_start_matches("sh"));
+        let binaries = Path::new(env!("CARGO_BIN_EXE_grapevine")).parent().unwrap();
+        let script = format!("PATH={}:$PATH{}", binaries.display(), blocks.collect::<String>());
+        let done =
+            Outcome::from(Command::new("sh").args(["-ec", &script]).current_dir(workspace.path("")).output().unwrap());
+        assert!(done.stdout.contains("; restored"), "{done:?}");
+
+        fleet.server.restart();
+        versions.wait_until_intact(&fleet).await;
+        workspace.run("status site --wait 1m");
+        fs::remove_dir_all(workspace.path("grapevine-data/contents/damaged")).unwrap();
+        fleet.server.stop();
+        workspace.run("fsck");
+    }
 }

@@ -89,59 +89,6 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     web.workspace.run("status site --wait 1m");
 }
 
-#[tokio::test]
-async fn abort_another_push_and_a_bypass_each_end_a_rollout() {
-    let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-    let waiting = web.start_push("new 1");
-    web.wait_for_state(&fleet, StagesState::Paused).await;
-    let interrupted = web.workspace.command("status site --wait 1m").spawn().unwrap();
-    let interrupted = interrupt_when_waiting(interrupted);
-    assert_eq!(interrupted.status, Some(130));
-    assert!(interrupted.stderr.contains("the rollout continues"), "{interrupted:?}");
-    web.workspace.run("rollout abort site");
-    let aborted = Outcome::from(waiting.wait_with_output().unwrap());
-    assert_eq!(
-        (aborted.status, web.take_reloads()),
-        (Some(1), vec!["web-1 new 1".to_owned(), "web-1 good".to_owned()])
-    );
-
-    let waiting = web.start_push("new 2");
-    web.wait_for_state(&fleet, StagesState::Paused).await;
-    web.push("new 3", "", 0);
-    assert_eq!(waiting.wait_with_output().unwrap().status.code(), Some(4));
-    web.wait_for_state(&fleet, StagesState::Paused).await;
-    assert_eq!(web.pages(), ["new 3", "good"]);
-
-    web.push("urgent", " --now --wait 1m", 0);
-    assert_eq!(web.pages(), ["urgent"; 2]);
-    web.push("new 4", "", 0);
-    web.wait_for_state(&fleet, StagesState::Paused).await;
-    web.workspace.run("rollback site --wait 1m");
-    assert_eq!(web.pages(), ["urgent"; 2]);
-    web.wait_for_state(&fleet, StagesState::Superseded).await;
-    web.workspace.run("rollback site --wait 1m");
-    assert_eq!(web.pages(), ["good"; 2]);
-
-    web.workspace.run("policy site --clear");
-    let failed = web.workspace.command("policy site").output().unwrap();
-    assert_eq!(failed.stdout, b"site: no policy; a push reaches all machines at once\n");
-    web.push("direct", " --wait 1m", 0);
-}
-
-#[tokio::test]
-async fn deleting_the_name_ends_its_rollout() {
-    let fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-    web.push("new", "", 0);
-    web.wait_for_state(&fleet, StagesState::Paused).await;
-    web.workspace.run("rm site");
-    web.wait_for_pages(&["good", "good"]).await;
-    let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
-    let counts: Vec<_> = metrics.lines().filter(|line| line.starts_with("grapevine_staged_rollouts{")).collect();
-    assert!(counts.len() == 3 && counts.iter().all(|line| line.ends_with(" 0")), "{counts:?}");
-}
-
 /// Sends SIGINT after the first line of progress.
 fn interrupt_when_waiting(mut child: std::process::Child) -> Outcome {
     use std::io::Read as _;
@@ -187,4 +134,61 @@ async fn every_upload_route_obeys_the_policy() {
     }
     assert_eq!(replace("?now=true").send().await.unwrap().status(), StatusCode::OK);
     wait_for_content(&workspace.path("live"), "three").await;
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn abort_another_push_and_a_bypass_each_end_a_rollout() {
+        let fleet = Fleet::cluster(0, &[]);
+        let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+        let waiting = web.start_push("new 1");
+        web.wait_for_state(&fleet, StagesState::Paused).await;
+        let interrupted = web.workspace.command("status site --wait 1m").spawn().unwrap();
+        let interrupted = interrupt_when_waiting(interrupted);
+        assert_eq!(interrupted.status, Some(130));
+        assert!(interrupted.stderr.contains("the rollout continues"), "{interrupted:?}");
+        web.workspace.run("rollout abort site");
+        let aborted = Outcome::from(waiting.wait_with_output().unwrap());
+        assert_eq!(
+            (aborted.status, web.take_reloads()),
+            (Some(1), vec!["web-1 new 1".to_owned(), "web-1 good".to_owned()])
+        );
+
+        let waiting = web.start_push("new 2");
+        web.wait_for_state(&fleet, StagesState::Paused).await;
+        web.push("new 3", "", 0);
+        assert_eq!(waiting.wait_with_output().unwrap().status.code(), Some(4));
+        web.wait_for_state(&fleet, StagesState::Paused).await;
+        assert_eq!(web.pages(), ["new 3", "good"]);
+
+        web.push("urgent", " --now --wait 1m", 0);
+        assert_eq!(web.pages(), ["urgent"; 2]);
+        web.push("new 4", "", 0);
+        web.wait_for_state(&fleet, StagesState::Paused).await;
+        web.workspace.run("rollback site --wait 1m");
+        assert_eq!(web.pages(), ["urgent"; 2]);
+        web.wait_for_state(&fleet, StagesState::Superseded).await;
+        web.workspace.run("rollback site --wait 1m");
+        assert_eq!(web.pages(), ["good"; 2]);
+
+        web.workspace.run("policy site --clear");
+        let failed = web.workspace.command("policy site").output().unwrap();
+        assert_eq!(failed.stdout, b"site: no policy; a push reaches all machines at once\n");
+        web.push("direct", " --wait 1m", 0);
+    }
+
+    #[tokio::test]
+    async fn deleting_the_name_ends_its_rollout() {
+        let fleet = Fleet::cluster(0, &[]);
+        let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
+        web.push("new", "", 0);
+        web.wait_for_state(&fleet, StagesState::Paused).await;
+        web.workspace.run("rm site");
+        web.wait_for_pages(&["good", "good"]).await;
+        let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
+        let counts: Vec<_> = metrics.lines().filter(|line| line.starts_with("grapevine_staged_rollouts{")).collect();
+        assert!(counts.len() == 3 && counts.iter().all(|line| line.ends_with(" 0")), "{counts:?}");
+    }
 }

@@ -147,55 +147,6 @@ async fn restarts_and_a_crashing_release_cause_no_failed_request() {
     assert!(pages.contains("one") && pages.contains("two"), "{pages:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn every_way_back_restarts_one_machine_at_a_time_and_causes_no_failed_request() {
-    let fleet = Fleet::cluster(0, &[]);
-    let mut site = Site::start::<3>(&fleet, "--stages 2,pause --soak 0").await;
-    site.push("two", "", 0);
-    site.wait_for_pause().await;
-    assert_eq!(site.take_restarts(), (2, 1));
-    site.workspace.run("policy site --stages 1");
-    site.push("three", " --wait 2m", 0);
-    assert_eq!(site.take_restarts(), (3, 1), "a second push");
-
-    assert!(site.push("late", " --wait 2m", 1).ends_with("aborted; all 3 machines are on v2\n"));
-    assert_eq!(site.take_restarts(), (6, 1), "a late abort");
-
-    site.workspace.run("rollback site --to 1 --wait 2m");
-    assert_eq!(site.take_restarts(), (3, 1), "a rollback");
-
-    site.workspace.run("policy site --stages 100%,pause");
-    site.push("four", "", 0);
-    site.wait_for_pause().await;
-    site.peers[0].stop();
-    site.workspace.run("rollout resume site");
-    assert!(site.workspace.run("status site --wait 2m").starts_with("site v4: 2 of 2 machines done"), "a scale-in");
-    assert!(site.finish().await.is_superset(&["one", "two", "three", "late"].map(str::to_owned).into()));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn key_and_code_of_one_service_roll_out_together() {
-    let fleet = Fleet::cluster(0, &[]);
-    let site = Site::start::<3>(&fleet, "--stages 1 --soak 500ms").await;
-    site.workspace.write("key", "first");
-    // The first version of a name has no policy, so hold all but one machine at a time.
-    for action in ["hold", "unhold"] {
-        for index in 0..3 {
-            site.workspace.run(&format!("machines {action} web-{index}"));
-            if action == "unhold" {
-                site.workspace.run(if index == 0 { "push key --wait 2m" } else { "status key --wait 2m" });
-            }
-        }
-    }
-    site.workspace.run("policy key --stages 1 --soak 500ms");
-    site.workspace.write("key", "second");
-    site.workspace.run("push key");
-    site.push("two", " --wait 2m", 0);
-    assert!(site.workspace.run("status key --wait 2m").starts_with("key v2: 3 of 3 machines done"));
-    assert_eq!(site.take_restarts().0, 9);
-    assert!(site.finish().await.contains("two"));
-}
-
 /// Returns the pages that were served. Panics at the first failed request.
 async fn request_until(port: u16, is_over: Arc<AtomicBool>) -> BTreeSet<String> {
     let client = reqwest::Client::new();
@@ -207,4 +158,57 @@ async fn request_until(port: u16, is_over: Arc<AtomicBool>) -> BTreeSet<String> 
         tokio::time::sleep(Duration::from_millis(15)).await;
     }
     pages
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn every_way_back_restarts_one_machine_at_a_time_and_causes_no_failed_request() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut site = Site::start::<3>(&fleet, "--stages 2,pause --soak 0").await;
+        site.push("two", "", 0);
+        site.wait_for_pause().await;
+        assert_eq!(site.take_restarts(), (2, 1));
+        site.workspace.run("policy site --stages 1");
+        site.push("three", " --wait 2m", 0);
+        assert_eq!(site.take_restarts(), (3, 1), "a second push");
+
+        assert!(site.push("late", " --wait 2m", 1).ends_with("aborted; all 3 machines are on v2\n"));
+        assert_eq!(site.take_restarts(), (6, 1), "a late abort");
+
+        site.workspace.run("rollback site --to 1 --wait 2m");
+        assert_eq!(site.take_restarts(), (3, 1), "a rollback");
+
+        site.workspace.run("policy site --stages 100%,pause");
+        site.push("four", "", 0);
+        site.wait_for_pause().await;
+        site.peers[0].stop();
+        site.workspace.run("rollout resume site");
+        assert!(site.workspace.run("status site --wait 2m").starts_with("site v4: 2 of 2 machines done"), "a scale-in");
+        assert!(site.finish().await.is_superset(&["one", "two", "three", "late"].map(str::to_owned).into()));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn key_and_code_of_one_service_roll_out_together() {
+        let fleet = Fleet::cluster(0, &[]);
+        let site = Site::start::<3>(&fleet, "--stages 1 --soak 500ms").await;
+        site.workspace.write("key", "first");
+        // The first version of a name has no policy, so hold all but one machine at a time.
+        for action in ["hold", "unhold"] {
+            for index in 0..3 {
+                site.workspace.run(&format!("machines {action} web-{index}"));
+                if action == "unhold" {
+                    site.workspace.run(if index == 0 { "push key --wait 2m" } else { "status key --wait 2m" });
+                }
+            }
+        }
+        site.workspace.run("policy key --stages 1 --soak 500ms");
+        site.workspace.write("key", "second");
+        site.workspace.run("push key");
+        site.push("two", " --wait 2m", 0);
+        assert!(site.workspace.run("status key --wait 2m").starts_with("key v2: 3 of 3 machines done"));
+        assert_eq!(site.take_restarts().0, 9);
+        assert!(site.finish().await.contains("two"));
+    }
 }

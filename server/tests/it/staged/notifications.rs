@@ -64,12 +64,6 @@ pub(crate) async fn each_event_is_announced_once(hosts: &mut [Fleet], receiver: 
     receiver.expect(&[Failed, Aborted, Paused, Promoted, Unhealthy, Recovered]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn each_event_is_announced_once_even_across_a_restart() {
-    let receiver = Receiver::start().await;
-    each_event_is_announced_once(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
-}
-
 /// Every host has `receiver`.
 pub(crate) async fn outages_outlast_a_restart(hosts: &mut [Fleet], receiver: &Receiver) {
     for host in &mut *hosts {
@@ -102,12 +96,6 @@ pub(crate) async fn outages_outlast_a_restart(hosts: &mut [Fleet], receiver: &Re
 
     machines[1].restart();
     assert_eq!(receiver.expect(&[Offline, Online]).await.machines, ["web-2"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn loss_of_every_machine_is_announced_once_even_if_the_server_restarts_before_the_receiver_is_back() {
-    let receiver = Receiver::start().await;
-    outages_outlast_a_restart(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -151,57 +139,72 @@ async fn admin_sends_a_test_message() {
     receiver.expect(&[Test]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn failing_receiver_raises_a_condition_and_delays_nothing() {
-    let receiver = Receiver::start().await;
-    // This one accepts connections, and never responds.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let silent_url = format!("http://{}{PATH}", silent.local_addr().unwrap());
-    let mut fleet = Fleet::cluster(0, &["--notify", &silent_url, "--notify", &receiver.url]);
-    fleet.server.variables.push(short_timers());
-    fleet.server.restart();
-    let web = Web::start(&fleet, 1, "1s", "--soak 0").await;
-    let text = async |path| fleet.get_response(path).await.text().await.unwrap();
+mod slow {
+    use super::*;
 
-    receiver.refuse(StatusCode::TOO_MANY_REQUESTS);
-    web.push("good 2", " --wait 1m", 0);
-    receiver.expect(&[Promoted]).await;
-    let attempts = receiver.attempts();
-    assert!(attempts[1] - attempts[0] >= Duration::from_secs(3), "Retry-After was ignored");
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_event_is_announced_once_even_across_a_restart() {
+        let receiver = Receiver::start().await;
+        each_event_is_announced_once(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
+    }
 
-    // The second refusal is for the last attempt, which the next message causes.
-    receiver.refuse(StatusCode::NOT_FOUND);
-    receiver.refuse(StatusCode::NOT_FOUND);
-    web.push("bad", " --wait 1m", 1);
-    let has_both = |ready: &str| {
-        ready.contains("receiver 1 did not respond")
-            && ready.contains("receiver 2 returned 404 Not Found: no channel at /hooks/…")
-    };
-    eventually("both receivers are reported", async || has_both(&text("/ready").await)).await;
-    assert!(fleet.get::<ReadyOut>("/ready").await.ready, "the released type still parses the response");
-    assert!(text("/metrics").await.contains(r#"{condition="notifications_failing",severity="warning"} 1"#));
-    assert!(!text("/ready").await.contains(PATH) && fleet.server.process().count(PATH) == 0);
+    #[tokio::test(flavor = "multi_thread")]
+    async fn loss_of_every_machine_is_announced_once_even_if_the_server_restarts_before_the_receiver_is_back() {
+        let receiver = Receiver::start().await;
+        outages_outlast_a_restart(&mut [Fleet::cluster(0, &["--notify", &receiver.url])], &receiver).await;
+    }
 
-    web.push("good 3", " --wait 1m", 0);
-    let next = receiver.expect(&[Promoted, Promoted]).await;
-    assert!(next.text.starts_with("(1 earlier message dropped) alice/site v3 "), "{next:?}");
-    eventually("the second receiver has recovered", async || !text("/ready").await.contains("receiver 2")).await;
-}
+    #[tokio::test(flavor = "multi_thread")]
+    async fn failing_receiver_raises_a_condition_and_delays_nothing() {
+        let receiver = Receiver::start().await;
+        // This one accepts connections, and never responds.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let silent_url = format!("http://{}{PATH}", silent.local_addr().unwrap());
+        let mut fleet = Fleet::cluster(0, &["--notify", &silent_url, "--notify", &receiver.url]);
+        fleet.server.variables.push(short_timers());
+        fleet.server.restart();
+        let web = Web::start(&fleet, 1, "1s", "--soak 0").await;
+        let text = async |path| fleet.get_response(path).await.text().await.unwrap();
 
-#[tokio::test(flavor = "multi_thread")]
-async fn bad_release_sends_one_message_and_takes_one_line_of_the_header() {
-    let receiver = Receiver::start().await;
-    let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
-    let web = Web::start(&fleet, 2, "1s", "--soak 0").await;
-    web.push("bad", " --wait 1m", 1);
-    let url = receiver.expect(&[Aborted]).await.url;
-    assert_eq!(url, format!("{}/ui/#releases/alice/site", fleet.url));
-    let browser = Browser::open(&url).await;
-    browser.wait_for_text("release-errors", "connection refused").await;
-    browser.wait_until("return document.title == '1 name needs attention · alice/site · Grapevine'").await;
+        receiver.refuse(StatusCode::TOO_MANY_REQUESTS);
+        web.push("good 2", " --wait 1m", 0);
+        receiver.expect(&[Promoted]).await;
+        let attempts = receiver.attempts();
+        assert!(attempts[1] - attempts[0] >= Duration::from_secs(3), "Retry-After was ignored");
 
-    // An item begins a line if it lies below all before it.
-    let lines = "let bottom = -Infinity, lines = 0;
+        // The second refusal is for the last attempt, which the next message causes.
+        receiver.refuse(StatusCode::NOT_FOUND);
+        receiver.refuse(StatusCode::NOT_FOUND);
+        web.push("bad", " --wait 1m", 1);
+        let has_both = |ready: &str| {
+            ready.contains("receiver 1 did not respond")
+                && ready.contains("receiver 2 returned 404 Not Found: no channel at /hooks/…")
+        };
+        eventually("both receivers are reported", async || has_both(&text("/ready").await)).await;
+        assert!(fleet.get::<ReadyOut>("/ready").await.ready, "the released type still parses the response");
+        assert!(text("/metrics").await.contains(r#"{condition="notifications_failing",severity="warning"} 1"#));
+        assert!(!text("/ready").await.contains(PATH) && fleet.server.process().count(PATH) == 0);
+
+        web.push("good 3", " --wait 1m", 0);
+        let next = receiver.expect(&[Promoted, Promoted]).await;
+        assert!(next.text.starts_with("(1 earlier message dropped) alice/site v3 "), "{next:?}");
+        eventually("the second receiver has recovered", async || !text("/ready").await.contains("receiver 2")).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn bad_release_sends_one_message_and_takes_one_line_of_the_header() {
+        let receiver = Receiver::start().await;
+        let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
+        let web = Web::start(&fleet, 2, "1s", "--soak 0").await;
+        web.push("bad", " --wait 1m", 1);
+        let url = receiver.expect(&[Aborted]).await.url;
+        assert_eq!(url, format!("{}/ui/#releases/alice/site", fleet.url));
+        let browser = Browser::open(&url).await;
+        browser.wait_for_text("release-errors", "connection refused").await;
+        browser.wait_until("return document.title == '1 name needs attention · alice/site · Grapevine'").await;
+
+        // An item begins a line if it lies below all before it.
+        let lines = "let bottom = -Infinity, lines = 0;
                  for (const item of document.querySelectorAll('header .top > *')) {
                      const box = item.getBoundingClientRect();
                      const isTall = box.height > 2 * parseFloat(getComputedStyle(item).fontSize);
@@ -213,19 +216,20 @@ async fn bad_release_sends_one_message_and_takes_one_line_of_the_header() {
                      bottom = Math.max(bottom, box.bottom);
                  }
                  return lines";
-    for (width, expected) in [(1440, 1), (360, 2)] {
-        let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
-        browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
-        assert_eq!(browser.eval(lines).await, Ok(json!(expected)), "{width} pixels wide");
-    }
-    browser.click("[data-testid='problems-link']").await;
-    browser.wait_for_text("problem", "Aborted; back on v1 · web-1 failed: health").await;
-    browser.wait_for_count("[data-testid='problem']", 1).await;
-    check_appearance(&browser, "problems").await;
-    receiver.expect(&[Aborted]).await;
+        for (width, expected) in [(1440, 1), (360, 2)] {
+            let metrics = json!({"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false});
+            browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
+            assert_eq!(browser.eval(lines).await, Ok(json!(expected)), "{width} pixels wide");
+        }
+        browser.click("[data-testid='problems-link']").await;
+        browser.wait_for_text("problem", "Aborted; back on v1 · web-1 failed: health").await;
+        browser.wait_for_count("[data-testid='problem']", 1).await;
+        check_appearance(&browser, "problems").await;
+        receiver.expect(&[Aborted]).await;
 
-    receiver.refuse(StatusCode::NOT_FOUND);
-    web.push("good 2", " --wait 1m", 0);
-    browser.wait_for_text("problem", "receiver 1 returned 404").await;
-    browser.wait_until("return document.title == 'Notifications failing · Problems · Grapevine'").await;
+        receiver.refuse(StatusCode::NOT_FOUND);
+        web.push("good 2", " --wait 1m", 0);
+        browser.wait_for_text("problem", "receiver 1 returned 404").await;
+        browser.wait_until("return document.title == 'Notifications failing · Problems · Grapevine'").await;
+    }
 }

@@ -251,7 +251,11 @@ pub(crate) async fn random_operations_break_no_promise(fleet: Fleet) {
     schedule.check().await;
 }
 
-#[tokio::test]
-async fn random_schedule_on_embedded_storage() {
-    random_operations_break_no_promise(Fleet::cluster(0, &[])).await;
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn random_schedule_on_embedded_storage() {
+        random_operations_break_no_promise(Fleet::cluster(0, &[])).await;
+    }
 }

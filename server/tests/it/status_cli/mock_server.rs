@@ -60,26 +60,6 @@ fn response_with_connection_close_is_accepted() {
 }
 
 #[test]
-fn unexpected_responses_give_a_clear_error() {
-    for (sent, expected) in [
-        (response("502 Bad Gateway", "<html>"), "502 Bad Gateway (a proxy cannot reach Grapevine"),
-        (response("404 Not Found", "<html>"), "404 Not Found (not a Grapevine response"),
-        (response("400 Bad Request", "The plain HTTP request was sent to HTTPS port"), "begin its URL with https://"),
-        ("SSH-2.0-OpenSSH\r\n".to_owned(), "check the port"),
-        (response("200 OK", "<html>"), "check the server URL"),
-        (problem(404, "no-such-page", ""), "upgrade the server"),
-        (problem(401, "no-token", "\x1b[2J"), "the server requires"),
-        (problem(500, "internal", "one\ntwo\x1b[2J"), "one two"),
-    ] {
-        for args in ["status a", "machines", "trace a", "republish", "watch"] {
-            assert_error(&serve(vec![sent.clone()]).0, args, 1, expected);
-        }
-    }
-    let truncated = ok(&json!([])).replace("[]", "[");
-    assert_error(&serve(vec![truncated]).0, "machines", 1, "without a complete HTTP response");
-}
-
-#[test]
 fn token_goes_only_to_the_named_server() {
     let (other, diverted) = serve(vec![ok(&json!([]))]);
     let (url, _) = serve(vec![response(&format!("307 Temporary Redirect\r\nLocation: {other}"), "")]);
@@ -120,18 +100,6 @@ fn forget_searches_all_pages_and_needs_an_unambiguous_name() {
 }
 
 #[test]
-fn long_wait_uses_short_polls_of_one_version() {
-    let open = ok(&rollout(false));
-    let unavailable = response("502 Bad Gateway", "");
-    let no_stages = problem(404, "no-such-page", "");
-    let (url, requests) =
-        serve(vec![ok(&json!([rollout(false)])), open.clone(), no_stages, open, unavailable, ok(&rollout(true))]);
-    run(&url, "status a --wait 1m --accept-legacy", 0);
-    let is_poll = |request: &String| request.contains("/rollout?accept_legacy=true&version=8&wait=30000ms ");
-    assert_eq!(requests.try_iter().filter(is_poll).count(), 3);
-}
-
-#[test]
 fn legacy_machines_count_in_the_file_list_only_on_request() {
     let (list, machines) = (ok(&json!([rollout(false)])), ok(&json!([])));
     let no_releases = problem(404, "no-such-page", "");
@@ -154,4 +122,43 @@ fn machines_lists_the_servers_own_rejections() {
         {"name": "updates_rejected", "detail": "the server\nrejected 1 update"}]});
     let (url, _) = serve(vec![ok(&json!([])), ok(&ready)]);
     assert_eq!(run(&url, "machines", 0).0, "no machines in the roster\nthe server rejected 1 update\n");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn unexpected_responses_give_a_clear_error() {
+        for (sent, expected) in [
+            (response("502 Bad Gateway", "<html>"), "502 Bad Gateway (a proxy cannot reach Grapevine"),
+            (response("404 Not Found", "<html>"), "404 Not Found (not a Grapevine response"),
+            (
+                response("400 Bad Request", "The plain HTTP request was sent to HTTPS port"),
+                "begin its URL with https://",
+            ),
+            ("SSH-2.0-OpenSSH\r\n".to_owned(), "check the port"),
+            (response("200 OK", "<html>"), "check the server URL"),
+            (problem(404, "no-such-page", ""), "upgrade the server"),
+            (problem(401, "no-token", "\x1b[2J"), "the server requires"),
+            (problem(500, "internal", "one\ntwo\x1b[2J"), "one two"),
+        ] {
+            for args in ["status a", "machines", "trace a", "republish", "watch"] {
+                assert_error(&serve(vec![sent.clone()]).0, args, 1, expected);
+            }
+        }
+        let truncated = ok(&json!([])).replace("[]", "[");
+        assert_error(&serve(vec![truncated]).0, "machines", 1, "without a complete HTTP response");
+    }
+
+    #[test]
+    fn long_wait_uses_short_polls_of_one_version() {
+        let open = ok(&rollout(false));
+        let unavailable = response("502 Bad Gateway", "");
+        let no_stages = problem(404, "no-such-page", "");
+        let (url, requests) =
+            serve(vec![ok(&json!([rollout(false)])), open.clone(), no_stages, open, unavailable, ok(&rollout(true))]);
+        run(&url, "status a --wait 1m --accept-legacy", 0);
+        let is_poll = |request: &String| request.contains("/rollout?accept_legacy=true&version=8&wait=30000ms ");
+        assert_eq!(requests.try_iter().filter(is_poll).count(), 3);
+    }
 }

@@ -63,107 +63,6 @@ pub(crate) async fn prefetched_content_goes_live_only_after_its_commit(fleet: &F
     app.assert_deployed("web-2");
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn prefetching_works_on_embedded_storage() {
-    prefetched_content_goes_live_only_after_its_commit(&Fleet::cluster(1, &[])).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn prefetched_chunks_and_the_previous_version_are_not_downloaded_again() {
-    let fleet = Fleet::cluster(0, &[]);
-    let app = App::new(&fleet);
-    let machine = app.machine("web", &[]).await;
-    let mut content = random_bytes(1, SIZE);
-    machine.wait_for_file(&fleet.upload("app", &content).await, &content);
-    content.extend(random_bytes(2, SIZE));
-    app.workspace.write("app", &content);
-    let outcome = app.push_interrupted(" --json", Interruption::Pause(SENT), || wait_for_prefetch(&[&machine]));
-    let fetched = machine.wait_for_file(&serde_json::from_str(&outcome.stdout).unwrap(), &content);
-    assert!((SIZE..SIZE + (1 << 20)).contains(&fetched), "fetched {fetched} bytes");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_readers_with_enough_quota_prefetch() {
-    let fleet = Fleet::cluster(0, &[]);
-    let app = App::new(&fleet);
-    let start = |name, label, flags: &[&str]| Node::peer(fleet.enrol(&["--label", label]), name, flags);
-    let reader = start("db", "role=db", &[&app.deployment("db").flag()]);
-    let full = start("full", "role=db", &["--disk-quota", "1MiB"]);
-    let stranger = start("web", "role=web", &[]);
-    for name in ["db", "full", "web"] {
-        app.wait_for_details(name).await;
-    }
-    // The second push inherits the readers.
-    for (seed, page, flags) in [(1, "one", " --readers role=db"), (2, "two", "")] {
-        app.write(seed, page);
-        let outcome = app.push_interrupted(flags, Interruption::Pause(SENT), || {
-            wait_for_prefetch(&[&reader]);
-            assert_eq!([&full, &stranger].map(partial_bytes), [0, 0]);
-            let mode = std::os::unix::fs::MetadataExt::mode(&reader.dir().join("contents").metadata().unwrap());
-            assert_eq!(mode & 0o007, 0);
-        });
-        assert_eq!(outcome.status, Some(0), "{outcome:?}");
-        wait_for("the reader deploys", || app.page("db") == page);
-        wait_for_clean_up(&reader);
-    }
-
-    app.write(3, "three");
-    app.workspace.write("small/page", "small");
-    app.push_interrupted("", Interruption::Pause(SENT), || {
-        wait_for_prefetch(&[&reader]);
-        app.workspace.run("push small --name app --readers role=vault");
-        wait_for_clean_up(&reader);
-    });
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn loss_of_the_server_discards_a_prefetch() {
-    let fleet = Fleet::open(0, &[]);
-    let app = App::new(&fleet);
-    let machine = app.deployer("web", &[]).await;
-    app.write(1, "one");
-    app.push_interrupted(" --retry-for 0", Interruption::Pause(SENT), || {
-        wait_for_prefetch(&[&machine]);
-        fleet.server.process().signal(rustix::process::Signal::KILL);
-        wait_for_clean_up(&machine);
-    });
-    assert_eq!(app.page("web"), "");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn manifest_with_a_false_hash_never_becomes_a_blob() {
-    let fleet = Fleet::open(0, &[]);
-    let machine = App::new(&fleet).machine("web", &[]).await;
-    // Large enough that a machine relies on the chunks' hashes alone.
-    let [honest, forged] = [1, 2].map(|seed| random_bytes(seed, 17 << 20));
-    let mut scanner = Scanner::default();
-    scanner.push(&forged).unwrap();
-    let mut head = Vec::new();
-    DeltaRecord::Manifest(scanner.finish(ContentHash(blake3::hash(&honest).into())).unwrap().bytes).encode(&mut head);
-    DeltaRecord::Literal(&forged).encode(&mut head);
-    // The server writes what it has buffered only when more arrives.
-    let padding = vec![1; 1 << 20];
-    DeltaRecord::Literal(&padding).encode(&mut head);
-    let mut end = Vec::new();
-    DeltaRecord::End(ContentHash(blake3::hash(&[forged, padding].concat()).into())).encode(&mut end);
-
-    let (parts, mut queue) = mpsc::channel::<Vec<u8>>(1);
-    let body =
-        futures_util::stream::poll_fn(move |context| queue.poll_recv(context).map(|it| it.map(std::io::Result::Ok)));
-    let request = fleet.request(Method::PUT, "/names/forged").header("content-type", MEDIA_TYPE);
-    let (response, ()) = tokio::join!(request.body(reqwest::Body::wrap_stream(body)).send(), async {
-        parts.send(head).await.unwrap();
-        let is_complete = async || partial_bytes(&machine) >= honest.len() as u64;
-        grapevine_testbed::wait::eventually("the machine has every chunk", is_complete).await;
-        machine.wait_for_file(&fleet.upload("honest", &honest).await, &honest);
-        parts.send(end).await.unwrap();
-        drop(parts);
-    });
-    assert_eq!(response.unwrap().status(), 400);
-    wait_for_clean_up(&machine);
-    assert!(fs::read(machine.dir().join("contents").join(blake3::hash(&honest).to_string())).unwrap() == honest);
-}
-
 #[tokio::test]
 async fn misplaced_or_malformed_manifest_is_refused() {
     let fleet = Fleet::open(0, &[]);
@@ -186,5 +85,112 @@ async fn misplaced_or_malformed_manifest_is_refused() {
         }
         let request = fleet.request(Method::PUT, "/names/app").header("content-type", MEDIA_TYPE).body(body);
         assert_eq!(request.send().await.unwrap().status(), status, "{records:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn prefetching_works_on_embedded_storage() {
+        prefetched_content_goes_live_only_after_its_commit(&Fleet::cluster(1, &[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn prefetched_chunks_and_the_previous_version_are_not_downloaded_again() {
+        let fleet = Fleet::cluster(0, &[]);
+        let app = App::new(&fleet);
+        let machine = app.machine("web", &[]).await;
+        let mut content = random_bytes(1, SIZE);
+        machine.wait_for_file(&fleet.upload("app", &content).await, &content);
+        content.extend(random_bytes(2, SIZE));
+        app.workspace.write("app", &content);
+        let outcome = app.push_interrupted(" --json", Interruption::Pause(SENT), || wait_for_prefetch(&[&machine]));
+        let fetched = machine.wait_for_file(&serde_json::from_str(&outcome.stdout).unwrap(), &content);
+        assert!((SIZE..SIZE + (1 << 20)).contains(&fetched), "fetched {fetched} bytes");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn only_readers_with_enough_quota_prefetch() {
+        let fleet = Fleet::cluster(0, &[]);
+        let app = App::new(&fleet);
+        let start = |name, label, flags: &[&str]| Node::peer(fleet.enrol(&["--label", label]), name, flags);
+        let reader = start("db", "role=db", &[&app.deployment("db").flag()]);
+        let full = start("full", "role=db", &["--disk-quota", "1MiB"]);
+        let stranger = start("web", "role=web", &[]);
+        for name in ["db", "full", "web"] {
+            app.wait_for_details(name).await;
+        }
+        // The second push inherits the readers.
+        for (seed, page, flags) in [(1, "one", " --readers role=db"), (2, "two", "")] {
+            app.write(seed, page);
+            let outcome = app.push_interrupted(flags, Interruption::Pause(SENT), || {
+                wait_for_prefetch(&[&reader]);
+                assert_eq!([&full, &stranger].map(partial_bytes), [0, 0]);
+                let mode = std::os::unix::fs::MetadataExt::mode(&reader.dir().join("contents").metadata().unwrap());
+                assert_eq!(mode & 0o007, 0);
+            });
+            assert_eq!(outcome.status, Some(0), "{outcome:?}");
+            wait_for("the reader deploys", || app.page("db") == page);
+            wait_for_clean_up(&reader);
+        }
+
+        app.write(3, "three");
+        app.workspace.write("small/page", "small");
+        app.push_interrupted("", Interruption::Pause(SENT), || {
+            wait_for_prefetch(&[&reader]);
+            app.workspace.run("push small --name app --readers role=vault");
+            wait_for_clean_up(&reader);
+        });
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn loss_of_the_server_discards_a_prefetch() {
+        let fleet = Fleet::open(0, &[]);
+        let app = App::new(&fleet);
+        let machine = app.deployer("web", &[]).await;
+        app.write(1, "one");
+        app.push_interrupted(" --retry-for 0", Interruption::Pause(SENT), || {
+            wait_for_prefetch(&[&machine]);
+            fleet.server.process().signal(rustix::process::Signal::KILL);
+            wait_for_clean_up(&machine);
+        });
+        assert_eq!(app.page("web"), "");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn manifest_with_a_false_hash_never_becomes_a_blob() {
+        let fleet = Fleet::open(0, &[]);
+        let machine = App::new(&fleet).machine("web", &[]).await;
+        // Large enough that a machine relies on the chunks' hashes alone.
+        let [honest, forged] = [1, 2].map(|seed| random_bytes(seed, 17 << 20));
+        let mut scanner = Scanner::default();
+        scanner.push(&forged).unwrap();
+        let mut head = Vec::new();
+        DeltaRecord::Manifest(scanner.finish(ContentHash(blake3::hash(&honest).into())).unwrap().bytes)
+            .encode(&mut head);
+        DeltaRecord::Literal(&forged).encode(&mut head);
+        // The server writes what it has buffered only when more arrives.
+        let padding = vec![1; 1 << 20];
+        DeltaRecord::Literal(&padding).encode(&mut head);
+        let mut end = Vec::new();
+        DeltaRecord::End(ContentHash(blake3::hash(&[forged, padding].concat()).into())).encode(&mut end);
+
+        let (parts, mut queue) = mpsc::channel::<Vec<u8>>(1);
+        let body = futures_util::stream::poll_fn(move |context| {
+            queue.poll_recv(context).map(|it| it.map(std::io::Result::Ok))
+        });
+        let request = fleet.request(Method::PUT, "/names/forged").header("content-type", MEDIA_TYPE);
+        let (response, ()) = tokio::join!(request.body(reqwest::Body::wrap_stream(body)).send(), async {
+            parts.send(head).await.unwrap();
+            let is_complete = async || partial_bytes(&machine) >= honest.len() as u64;
+            grapevine_testbed::wait::eventually("the machine has every chunk", is_complete).await;
+            machine.wait_for_file(&fleet.upload("honest", &honest).await, &honest);
+            parts.send(end).await.unwrap();
+            drop(parts);
+        });
+        assert_eq!(response.unwrap().status(), 400);
+        wait_for_clean_up(&machine);
+        assert!(fs::read(machine.dir().join("contents").join(blake3::hash(&honest).to_string())).unwrap() == honest);
     }
 }

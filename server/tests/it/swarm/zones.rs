@@ -64,27 +64,33 @@ async fn one_copy_enters_a_zone_and_another_machine_replaces_its_gateway() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn staged_rollout_tries_one_zone_at_a_time() {
-    let fleet = Fleet::open(0, &[]);
-    let app = App::new(&fleet);
-    app.workspace.refuses("peer --zone eu/west", "a zone has 1 to 63 ASCII letters");
-    let mut machines = Vec::new();
-    for name in ["a1", "b1", "a2", "b2"] {
-        machines.push(app.deployer(name, &["--zone", &name[..1]]).await);
-    }
-    app.workspace.write("app/page", "one");
-    app.workspace.run("push app --wait 1m");
-    app.workspace.run("policy app --one-zone-at-a-time");
-    assert!(app.workspace.run("policy app --stages 100% --max-parallel 4 --soak 0").contains("--one-zone-at-a-time"));
+mod slow {
+    use super::*;
 
-    app.workspace.write("reloads", "");
-    app.workspace.write("app/page", "bad");
-    app.workspace.expect(1, "push app --wait 1m");
-    let reloads = app.workspace.read("reloads");
-    assert!(reloads.contains('a') != reloads.contains('b'), "the bad release reached {reloads}");
-    app.workspace.write("app/page", "two");
-    app.workspace.run("push app --wait 1m");
-    assert_eq!([app.page("a2"), app.page("b2")], ["two", "two"]);
-    assert!(!app.workspace.run("policy app --one-zone-at-a-time=false").contains("zone"));
+    #[tokio::test(flavor = "multi_thread")]
+    async fn staged_rollout_tries_one_zone_at_a_time() {
+        let fleet = Fleet::open(0, &[]);
+        let app = App::new(&fleet);
+        app.workspace.refuses("peer --zone eu/west", "a zone has 1 to 63 ASCII letters");
+        let mut machines = Vec::new();
+        for name in ["a1", "b1", "a2", "b2"] {
+            machines.push(app.deployer(name, &["--zone", &name[..1]]).await);
+        }
+        app.workspace.write("app/page", "one");
+        app.workspace.run("push app --wait 1m");
+        app.workspace.run("policy app --one-zone-at-a-time");
+        assert!(
+            app.workspace.run("policy app --stages 100% --max-parallel 4 --soak 0").contains("--one-zone-at-a-time")
+        );
+
+        app.workspace.write("reloads", "");
+        app.workspace.write("app/page", "bad");
+        app.workspace.expect(1, "push app --wait 1m");
+        let reloads = app.workspace.read("reloads");
+        assert!(reloads.contains('a') != reloads.contains('b'), "the bad release reached {reloads}");
+        app.workspace.write("app/page", "two");
+        app.workspace.run("push app --wait 1m");
+        assert_eq!([app.page("a2"), app.page("b2")], ["two", "two"]);
+        assert!(!app.workspace.run("policy app --one-zone-at-a-time=false").contains("zone"));
+    }
 }

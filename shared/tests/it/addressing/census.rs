@@ -64,29 +64,6 @@ fn newcomers_do_not_keep_vanished_peers_in_the_census() {
     assert_census_size(&net, 24..37, 17);
 }
 
-#[test]
-fn expired_records_return_after_a_long_partition() {
-    let mut net = Net::of_two_machines();
-    let (near, far) = (grow(&mut net, 0, 12), grow(&mut net, 1, 12));
-    net.run(MINUTE);
-    // Leave the machines without a common subnet.
-    let routes = std::mem::take(&mut net.machines[1]);
-    let links: Vec<_> = net
-        .ends
-        .values()
-        .filter(|[one, other]| near.contains(&one.peer) != near.contains(&other.peer))
-        .copied()
-        .collect();
-    for [end, _] in links {
-        net.schedule(end.peer, Input::LinkDown { link: end.link, reason: "partitioned".to_owned() });
-    }
-    net.run(12 * MINUTE);
-    assert_census_size(&net, near, 12);
-    net.machines[1] = routes;
-    net.run(10 * MINUTE);
-    assert_census_size(&net, 0..far.end, 24);
-}
-
 /// Starts 30 peers, the original at `listen` and its clone. The clone joins through the `nth` peer that is not linked
 /// to the original, and so admits it.
 fn cloned(listen: &str, nth: usize) -> (Net, usize) {
@@ -115,16 +92,6 @@ fn assert_recorded_at(net: &Net, peers: Range<usize>, listen: &str) {
 }
 
 #[test]
-fn rejected_clone_never_replaces_the_originals_address() {
-    for nth in 0..8 {
-        let (mut net, original) = cloned("10.0.0.1:9001", nth);
-        net.run(3 * MINUTE);
-        assert!(!(0..original).any(|peer| has_recorded_clone(&net, peer)), "contact {nth}");
-        assert_recorded_at(&net, 0..original, "10.0.0.1:9001");
-    }
-}
-
-#[test]
 fn original_behind_nat_reclaims_its_record_until_it_stops() {
     let undialable = "10.9.0.1:9001";
     let (mut net, original) = cloned(undialable, 0);
@@ -145,4 +112,41 @@ fn restart_at_another_address_replaces_the_record() {
     net.start(1, 1, "10.0.0.2:9002", &[SEED]);
     net.run(Duration::from_secs(3));
     assert_recorded_at(&net, others, "10.0.0.2:9002");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn expired_records_return_after_a_long_partition() {
+        let mut net = Net::of_two_machines();
+        let (near, far) = (grow(&mut net, 0, 12), grow(&mut net, 1, 12));
+        net.run(MINUTE);
+        // Leave the machines without a common subnet.
+        let routes = std::mem::take(&mut net.machines[1]);
+        let links: Vec<_> = net
+            .ends
+            .values()
+            .filter(|[one, other]| near.contains(&one.peer) != near.contains(&other.peer))
+            .copied()
+            .collect();
+        for [end, _] in links {
+            net.schedule(end.peer, Input::LinkDown { link: end.link, reason: "partitioned".to_owned() });
+        }
+        net.run(12 * MINUTE);
+        assert_census_size(&net, near, 12);
+        net.machines[1] = routes;
+        net.run(10 * MINUTE);
+        assert_census_size(&net, 0..far.end, 24);
+    }
+
+    #[test]
+    fn rejected_clone_never_replaces_the_originals_address() {
+        for nth in 0..8 {
+            let (mut net, original) = cloned("10.0.0.1:9001", nth);
+            net.run(3 * MINUTE);
+            assert!(!(0..original).any(|peer| has_recorded_clone(&net, peer)), "contact {nth}");
+            assert_recorded_at(&net, 0..original, "10.0.0.1:9001");
+        }
+    }
 }

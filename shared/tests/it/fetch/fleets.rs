@@ -91,38 +91,10 @@ fn deliver_to_zones(seed: u64, machines: usize, zones: usize, mbit: [u64; 2], ch
 }
 
 #[test]
-fn one_copy_enters_each_zone_whatever_its_link() {
-    for (mbit, limit) in [([1000, 40], 115), ([100, 100], 150), ([100, 10_000], 150)] {
-        let (time, copies) = deliver_to_zones(1, 18, 3, mbit, 500);
-        assert!(time <= limit && copies <= 105, "{mbit:?} Mbit/s: {time} % of the time, {copies} % of the bytes");
-    }
-}
-
-#[test]
 #[ignore = "a benchmark; run it with `make bench-zones`"]
 fn thousand_machines_in_five_zones() {
     let (time, copies) = deliver_to_zones(1, 1000, 5, [1000, 400], 16_384);
     assert!(time <= 150 && copies <= 115, "{time} % of the time, {copies} % of the bytes");
-}
-
-#[test]
-fn failure_of_a_gateway_costs_seconds_and_little_traffic() {
-    let at = Instant::START + Duration::from_secs(2);
-    for (fault, seconds) in [(Misbehaviour::Vanishes { at }, 2), (Misbehaviour::Silent { from: at }, 6)] {
-        for seed in 0..3 {
-            let mut fleet = Fleet::new(seed, 12, 2, [1000, 40], 400, |_| true);
-            let mut all: Vec<_> = (1..=12).collect();
-            fleet.start(&all);
-            let zone = all.iter().copied().filter(|node| fleet.net.zone(*node) == Some(0));
-            let gateway = zone.min_by_key(|node| fleet.net.nodes[*node].peer).unwrap();
-            fleet.net.set_misbehaviour(gateway, fault);
-            all.retain(|node| *node != gateway);
-            let delay = fleet.finish(&all).saturating_sub(fleet.link_limit());
-            let from_others: u64 = all.iter().map(|node| fleet.net.nodes[*node].received).sum();
-            assert!(delay.as_secs() < seconds, "{fault:?}, seed {seed}: {delay:?}");
-            assert_eq!(fleet.percent_of_size(from_others / 11), 100, "{fault:?}, seed {seed}");
-        }
-    }
 }
 
 #[test]
@@ -161,5 +133,37 @@ fn newcomers_find_two_holders_among_two_hundred_without_the_store() {
         fleet.start(&[1, 2, 3, 4, 5]);
         let time = fleet.finish(&[1, 2, 3, 4, 5]);
         assert!(time < Duration::from_secs(4), "seed {seed}: {time:?}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn one_copy_enters_each_zone_whatever_its_link() {
+        for (mbit, limit) in [([1000, 40], 115), ([100, 100], 150), ([100, 10_000], 150)] {
+            let (time, copies) = deliver_to_zones(1, 18, 3, mbit, 500);
+            assert!(time <= limit && copies <= 105, "{mbit:?} Mbit/s: {time} % of the time, {copies} % of the bytes");
+        }
+    }
+
+    #[test]
+    fn failure_of_a_gateway_costs_seconds_and_little_traffic() {
+        let at = Instant::START + Duration::from_secs(2);
+        for (fault, seconds) in [(Misbehaviour::Vanishes { at }, 2), (Misbehaviour::Silent { from: at }, 6)] {
+            for seed in 0..3 {
+                let mut fleet = Fleet::new(seed, 12, 2, [1000, 40], 400, |_| true);
+                let mut all: Vec<_> = (1..=12).collect();
+                fleet.start(&all);
+                let zone = all.iter().copied().filter(|node| fleet.net.zone(*node) == Some(0));
+                let gateway = zone.min_by_key(|node| fleet.net.nodes[*node].peer).unwrap();
+                fleet.net.set_misbehaviour(gateway, fault);
+                all.retain(|node| *node != gateway);
+                let delay = fleet.finish(&all).saturating_sub(fleet.link_limit());
+                let from_others: u64 = all.iter().map(|node| fleet.net.nodes[*node].received).sum();
+                assert!(delay.as_secs() < seconds, "{fault:?}, seed {seed}: {delay:?}");
+                assert_eq!(fleet.percent_of_size(from_others / 11), 100, "{fault:?}, seed {seed}");
+            }
+        }
     }
 }

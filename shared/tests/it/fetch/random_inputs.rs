@@ -155,7 +155,11 @@ fn run_random_inputs(seed: u64) {
     }
 }
 
-#[test]
-fn fetch_survives_random_inputs() {
-    check("survives_random_inputs", run_random_inputs);
+mod slow {
+    use super::*;
+
+    #[test]
+    fn fetch_survives_random_inputs() {
+        check("survives_random_inputs", run_random_inputs);
+    }
 }

@@ -32,44 +32,6 @@ fn deliver(peers: usize, rate: u64, round_trip_ms: u64, files: u64, chunks: u32)
 }
 
 #[test]
-fn delivery_takes_little_longer_than_one_copy() {
-    let mut missed = Vec::new();
-    for (scenario, (time, sent), limit) in [
-        ("one file", deliver(8, 100 * MBIT, 1, 1, 1000), 115),
-        ("many peers", deliver(24, 50 * MBIT, 1, 1, 500), 125),
-        ("many files", deliver(8, 100 * MBIT, 1, 256, 4), 120),
-        ("slow links", deliver(8, 5 * MBIT, 1, 1, 128), 130),
-        ("long round trips", deliver(8, 100 * MBIT, 80, 1, 1000), 145),
-    ] {
-        println!("{scenario}: {time} % of the time, {sent} % of the bytes");
-        missed.extend((time > limit || sent > 125).then_some(scenario));
-    }
-    assert!(missed.is_empty(), "{missed:?}");
-}
-
-#[test]
-fn fast_store_repeats_chunks_only_if_the_relays_are_much_slower_or_lack_its_patches() {
-    // Twelve peers get 50 Mbit/s each from the store. Repeats at that rate would make up half of their downloads.
-    for (relay_mbit, patching_nodes, copies) in
-        [(50, 0, 100..200), (2, 0, 1000..1200), (50, 13, 100..200), (50, 1, 500..1200)]
-    {
-        let mut net = Net::new(1, 13, relay_mbit * MBIT, Duration::from_micros(500));
-        net.nodes[0].upload_rate = 600 * MBIT;
-        net.nodes.iter_mut().take(patching_nodes).for_each(|node| node.sends_patches = true);
-        net.make_store(0);
-        net.connect_all();
-        let name = net.publish(0, Content::random(1, 1000));
-        (1..=12).for_each(|node| net.want(node, name));
-        assert!(net.run_until(Duration::from_mins(1), |net| (1..=12).all(|node| net.is_done(node, name))));
-        let sent = percent(net.nodes[0].sent, net.contents[&name].size_bytes);
-        assert!(
-            copies.contains(&sent),
-            "relays of {relay_mbit} Mbit/s, {patching_nodes} with patches: {sent} % of the bytes"
-        );
-    }
-}
-
-#[test]
 fn small_file_overtakes_a_large_one_on_a_slow_link() {
     for start_ms in (0..5000).step_by(250) {
         let mut net = Net::new(2, 2, 100 << 10, Duration::from_millis(1));
@@ -99,5 +61,47 @@ fn download_limit_uses_one_source_per_blob_and_starves_none() {
         net.want(0, small);
         assert!(net.run_until(Duration::from_secs(10), |net| net.is_done(0, small)), "limit {limit}");
         assert_eq!([1, 2].iter().filter(|node| net.nodes[**node].sent > 0).count(), 1, "limit {limit}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn delivery_takes_little_longer_than_one_copy() {
+        let mut missed = Vec::new();
+        for (scenario, (time, sent), limit) in [
+            ("one file", deliver(8, 100 * MBIT, 1, 1, 1000), 115),
+            ("many peers", deliver(24, 50 * MBIT, 1, 1, 500), 125),
+            ("many files", deliver(8, 100 * MBIT, 1, 256, 4), 120),
+            ("slow links", deliver(8, 5 * MBIT, 1, 1, 128), 130),
+            ("long round trips", deliver(8, 100 * MBIT, 80, 1, 1000), 145),
+        ] {
+            println!("{scenario}: {time} % of the time, {sent} % of the bytes");
+            missed.extend((time > limit || sent > 125).then_some(scenario));
+        }
+        assert!(missed.is_empty(), "{missed:?}");
+    }
+
+    #[test]
+    fn fast_store_repeats_chunks_only_if_the_relays_are_much_slower_or_lack_its_patches() {
+        // Twelve peers get 50 Mbit/s each from the store. Repeats at that rate would make up half of their downloads.
+        for (relay_mbit, patching_nodes, copies) in
+            [(50, 0, 100..200), (2, 0, 1000..1200), (50, 13, 100..200), (50, 1, 500..1200)]
+        {
+            let mut net = Net::new(1, 13, relay_mbit * MBIT, Duration::from_micros(500));
+            net.nodes[0].upload_rate = 600 * MBIT;
+            net.nodes.iter_mut().take(patching_nodes).for_each(|node| node.sends_patches = true);
+            net.make_store(0);
+            net.connect_all();
+            let name = net.publish(0, Content::random(1, 1000));
+            (1..=12).for_each(|node| net.want(node, name));
+            assert!(net.run_until(Duration::from_mins(1), |net| (1..=12).all(|node| net.is_done(node, name))));
+            let sent = percent(net.nodes[0].sent, net.contents[&name].size_bytes);
+            assert!(
+                copies.contains(&sent),
+                "relays of {relay_mbit} Mbit/s, {patching_nodes} with patches: {sent} % of the bytes"
+            );
+        }
     }
 }

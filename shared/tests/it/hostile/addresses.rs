@@ -51,27 +51,6 @@ fn flood(message: impl Fn(Vec<SocketAddr>, u32) -> PeerMessage) {
 }
 
 #[test]
-fn bounded_memory_addresses_in_welcomes() {
-    let mut harness = Harness::new(Config::default());
-    for from in (0..ANNOUNCED).step_by(MAX_ADDRS) {
-        // Only the dialled side may send `Welcome`.
-        let (host, link) = (addr(5), LinkId(1 << 40 | u64::from(from)));
-        harness.feed(Input::Contact { addr: host });
-        harness.feed(Input::LinkUp { link, remote: host, dialled: Some(host) });
-        harness.deliver_all(
-            link,
-            vec![PeerMessage::Hello(hello(5, Purpose::Answer)), PeerMessage::Welcome { others: page(from) }],
-        );
-        harness.feed(Input::LinkDown { link, reason: "gone".to_owned() });
-        harness.fail_dials();
-        let known = harness.node.known().count();
-        assert!(known <= book_max(), "{known} addresses in the book");
-    }
-    assert!(harness.node.known().count() > Views::default().passive, "the welcomes were ignored");
-    harness.assert_healthy();
-}
-
-#[test]
 fn bounded_memory_addresses_in_goodbyes() {
     flood(|others, _| PeerMessage::Goodbye { reason: "bye".to_owned(), leaving: false, others });
 }
@@ -79,28 +58,6 @@ fn bounded_memory_addresses_in_goodbyes() {
 #[test]
 fn bounded_memory_addresses_in_shuffles() {
     flood(|addrs, walk| PeerMessage::Shuffle { walk: walk.into(), ttl: 1, addrs });
-}
-
-#[test]
-fn bounded_memory_addresses_in_shuffle_replies() {
-    let mut harness = Harness::new(Config::default());
-    let link = harness.neighbour(5);
-    let mut answered = 0;
-    for from in (0..ANNOUNCED).step_by(MAX_ADDRS) {
-        let outputs = harness.advance(Duration::from_secs(30));
-        let walk = sent(&outputs).find_map(|(to, message)| match message {
-            PeerMessage::Shuffle { walk, .. } if to == [link] => Some(*walk),
-            _ => None,
-        });
-        answered += u32::from(walk.is_some());
-        // Unsolicited replies are dropped.
-        harness.deliver(link, PeerMessage::ShuffleReply { walk: walk.unwrap_or(7), addrs: page(from) });
-        let known = harness.node.known().count();
-        assert!(known <= book_max(), "{known} addresses in the book");
-        harness.fail_dials();
-    }
-    assert!(answered > 10, "only {answered} shuffles received");
-    harness.assert_healthy();
 }
 
 #[test]
@@ -199,4 +156,51 @@ fn undialable_addresses_are_ignored() {
     assert_eq!(harness.node.known().collect::<Vec<_>>(), before);
     assert_eq!(harness.dials, []);
     harness.assert_healthy();
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn bounded_memory_addresses_in_welcomes() {
+        let mut harness = Harness::new(Config::default());
+        for from in (0..ANNOUNCED).step_by(MAX_ADDRS) {
+            // Only the dialled side may send `Welcome`.
+            let (host, link) = (addr(5), LinkId(1 << 40 | u64::from(from)));
+            harness.feed(Input::Contact { addr: host });
+            harness.feed(Input::LinkUp { link, remote: host, dialled: Some(host) });
+            harness.deliver_all(
+                link,
+                vec![PeerMessage::Hello(hello(5, Purpose::Answer)), PeerMessage::Welcome { others: page(from) }],
+            );
+            harness.feed(Input::LinkDown { link, reason: "gone".to_owned() });
+            harness.fail_dials();
+            let known = harness.node.known().count();
+            assert!(known <= book_max(), "{known} addresses in the book");
+        }
+        assert!(harness.node.known().count() > Views::default().passive, "the welcomes were ignored");
+        harness.assert_healthy();
+    }
+
+    #[test]
+    fn bounded_memory_addresses_in_shuffle_replies() {
+        let mut harness = Harness::new(Config::default());
+        let link = harness.neighbour(5);
+        let mut answered = 0;
+        for from in (0..ANNOUNCED).step_by(MAX_ADDRS) {
+            let outputs = harness.advance(Duration::from_secs(30));
+            let walk = sent(&outputs).find_map(|(to, message)| match message {
+                PeerMessage::Shuffle { walk, .. } if to == [link] => Some(*walk),
+                _ => None,
+            });
+            answered += u32::from(walk.is_some());
+            // Unsolicited replies are dropped.
+            harness.deliver(link, PeerMessage::ShuffleReply { walk: walk.unwrap_or(7), addrs: page(from) });
+            let known = harness.node.known().count();
+            assert!(known <= book_max(), "{known} addresses in the book");
+            harness.fail_dials();
+        }
+        assert!(answered > 10, "only {answered} shuffles received");
+        harness.assert_healthy();
+    }
 }

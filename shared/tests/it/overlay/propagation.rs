@@ -39,54 +39,59 @@ fn check_spread(name: ScenarioName, bounds: &Bounds) {
     assert!(last_ms <= bounds.last_ms, "{last_ms:.0} ms");
 }
 
-#[test]
-fn overlay_single_sender_meets_bounds() {
-    check_spread(ScenarioName::OneSender, &ONE_SENDER);
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn overlay_random_senders_meet_bounds() {
-    check_spread(ScenarioName::RandomSenders, &RANDOM_SENDERS);
-}
-
-#[test]
-fn overlay_stays_shallow_after_mass_join() {
-    let mut scenario = Scenario::named(ScenarioName::OneSender, 1000, 1);
-    for (at, action) in &mut scenario.actions {
-        if let Action::Start(..) = action {
-            *at /= 20;
-        }
+    #[test]
+    fn overlay_single_sender_meets_bounds() {
+        check_spread(ScenarioName::OneSender, &ONE_SENDER);
     }
-    let mut world = World::new(scenario);
-    world.run(LIMIT).unwrap();
-    let report = world.report();
-    assert_eq!((report.lost, report.unreachable, components(&world)), (0, 0, 1));
-    assert!(report.ldh <= MASS_JOIN_LDH, "{:.1} hops", report.ldh);
-}
 
-#[test]
-fn overlay_delivers_first_updates_after_mass_join_with_census() {
-    const PEERS: usize = 200;
-    let ms = Duration::from_millis;
-    let began = Duration::from_secs(20);
-    let joins = (1..PEERS).map(|host| (ms(10), Action::Start(host, 0)));
-    let mut actions: Vec<(Duration, Action)> = vec![(Duration::ZERO, Action::Start(0, 0))];
-    actions.extend(joins);
-    actions.extend((0..5).map(|file| (began + ms(200) * file, Action::Publish(0, file))));
-    let network = Network { latency: (Duration::from_micros(50), ms(1)), jitter: Duration::ZERO, ..Network::good() };
-    let mut world = World::new(Scenario {
-        seed: 1,
-        hosts: PEERS,
-        config: Config::default(),
-        network,
-        commit: ms(1),
-        actions,
-        measured_from: Duration::ZERO,
-        fault_at: Duration::ZERO,
-        faults_end: began + Duration::from_secs(10),
-    });
-    world.run(LIMIT).unwrap();
-    let report = world.report();
-    assert_eq!((report.updates, report.lost, report.unreachable), (5, 0, 0));
-    assert!(report.last_delivery_ms.max <= 2000.0, "{} ms", report.last_delivery_ms.max);
+    #[test]
+    fn overlay_random_senders_meet_bounds() {
+        check_spread(ScenarioName::RandomSenders, &RANDOM_SENDERS);
+    }
+
+    #[test]
+    fn overlay_stays_shallow_after_mass_join() {
+        let mut scenario = Scenario::named(ScenarioName::OneSender, 1000, 1);
+        for (at, action) in &mut scenario.actions {
+            if let Action::Start(..) = action {
+                *at /= 20;
+            }
+        }
+        let mut world = World::new(scenario);
+        world.run(LIMIT).unwrap();
+        let report = world.report();
+        assert_eq!((report.lost, report.unreachable, components(&world)), (0, 0, 1));
+        assert!(report.ldh <= MASS_JOIN_LDH, "{:.1} hops", report.ldh);
+    }
+
+    #[test]
+    fn overlay_delivers_first_updates_after_mass_join_with_census() {
+        const PEERS: usize = 200;
+        let ms = Duration::from_millis;
+        let began = Duration::from_secs(20);
+        let joins = (1..PEERS).map(|host| (ms(10), Action::Start(host, 0)));
+        let mut actions: Vec<(Duration, Action)> = vec![(Duration::ZERO, Action::Start(0, 0))];
+        actions.extend(joins);
+        actions.extend((0..5).map(|file| (began + ms(200) * file, Action::Publish(0, file))));
+        let network =
+            Network { latency: (Duration::from_micros(50), ms(1)), jitter: Duration::ZERO, ..Network::good() };
+        let mut world = World::new(Scenario {
+            seed: 1,
+            hosts: PEERS,
+            config: Config::default(),
+            network,
+            commit: ms(1),
+            actions,
+            measured_from: Duration::ZERO,
+            fault_at: Duration::ZERO,
+            faults_end: began + Duration::from_secs(10),
+        });
+        world.run(LIMIT).unwrap();
+        let report = world.report();
+        assert_eq!((report.updates, report.lost, report.unreachable), (5, 0, 0));
+        assert!(report.last_delivery_ms.max <= 2000.0, "{} ms", report.last_delivery_ms.max);
+    }
 }

@@ -53,13 +53,17 @@ fn generations(seed: u64) -> Scenario {
     }
 }
 
-#[test]
-fn no_coordinator_overlay_outlives_its_founders() {
-    let mut world = World::new(generations(1));
-    world.run(LIMIT).unwrap();
-    let alive: Vec<usize> = world.nodes().map(|(host, _)| host).collect();
-    assert_eq!(alive, (PEERS..=2 * PEERS).collect::<Vec<_>>());
-    assert_eq!(components(&world), 1);
-    let report = world.report();
-    assert_eq!((report.updates, report.lost, report.unreachable), (PEERS + 30, 0, 0));
+mod slow {
+    use super::*;
+
+    #[test]
+    fn no_coordinator_overlay_outlives_its_founders() {
+        let mut world = World::new(generations(1));
+        world.run(LIMIT).unwrap();
+        let alive: Vec<usize> = world.nodes().map(|(host, _)| host).collect();
+        assert_eq!(alive, (PEERS..=2 * PEERS).collect::<Vec<_>>());
+        assert_eq!(components(&world), 1);
+        let report = world.report();
+        assert_eq!((report.updates, report.lost, report.unreachable), (PEERS + 30, 0, 0));
+    }
 }

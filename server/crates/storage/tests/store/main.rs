@@ -39,11 +39,6 @@ async fn directory_store_meets_the_contract() {
     check_contract::<DirectoryBackend>().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn shared_store_meets_the_contract() {
-    Box::pin(check_contract::<SharedBackend>()).await;
-}
-
 async fn check_contract<P: Backend>() {
     if let Some(backend) = writer_backend::<P>() {
         return write_for_ever(&backend.open().await).await;
@@ -607,4 +602,13 @@ async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     panic!("timed out waiting until {what}");
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn shared_store_meets_the_contract() {
+        Box::pin(check_contract::<SharedBackend>()).await;
+    }
 }

@@ -323,41 +323,45 @@ fn repair(world: &mut World, checker: &mut Checker<'_>) {
     }
 }
 
-#[test]
-fn random_operations_and_faults_break_no_promise() {
-    let seeds = std::env::var("GRAPEVINE_SEEDS").unwrap_or_else(|_| "0..30".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap();
-    let seeds = first.parse().unwrap()..end.parse().unwrap();
-    let runtime = paused_runtime();
-    let _clock = runtime.enter();
-    let mut promotions = 0;
-    let mut aborts = 0;
-    let mut ticks_at_limit = 0;
-    let mut failed = Vec::new();
-    for seed in seeds.clone() {
-        let Ok(checker) = catch_unwind(AssertUnwindSafe(|| run(seed, &runtime))) else {
-            eprintln!("seed {seed} failed");
-            failed.push(seed);
-            continue;
-        };
-        promotions += checker.promoted.len();
-        aborts += checker.aborted.len();
-        ticks_at_limit += checker.ticks_at_limit;
-    }
-    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
-    let count = seeds.count();
-    println!("{count} seeds: {promotions} promotions and {aborts} aborts");
-    assert!(count < 30 || promotions.min(aborts) > count, "both endings need coverage");
-    assert!(count < 30 || ticks_at_limit > 10 * count as u64, "the limit needs coverage");
-}
-
-#[test]
-fn sets_restarts_and_drains_break_no_promise() {
-    (FIRST_SEED_WITH_ORDERS..).take(12).for_each(replay);
-}
-
 fn replay(seed: u64) {
     let runtime = paused_runtime();
     let _clock = runtime.enter();
     run(seed, &runtime);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn random_operations_and_faults_break_no_promise() {
+        let seeds = std::env::var("GRAPEVINE_SEEDS").unwrap_or_else(|_| "0..30".to_owned());
+        let (first, end) = seeds.split_once("..").unwrap();
+        let seeds = first.parse().unwrap()..end.parse().unwrap();
+        let runtime = paused_runtime();
+        let _clock = runtime.enter();
+        let mut promotions = 0;
+        let mut aborts = 0;
+        let mut ticks_at_limit = 0;
+        let mut failed = Vec::new();
+        for seed in seeds.clone() {
+            let Ok(checker) = catch_unwind(AssertUnwindSafe(|| run(seed, &runtime))) else {
+                eprintln!("seed {seed} failed");
+                failed.push(seed);
+                continue;
+            };
+            promotions += checker.promoted.len();
+            aborts += checker.aborted.len();
+            ticks_at_limit += checker.ticks_at_limit;
+        }
+        assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+        let count = seeds.count();
+        println!("{count} seeds: {promotions} promotions and {aborts} aborts");
+        assert!(count < 30 || promotions.min(aborts) > count, "both endings need coverage");
+        assert!(count < 30 || ticks_at_limit > 10 * count as u64, "the limit needs coverage");
+    }
+
+    #[test]
+    fn sets_restarts_and_drains_break_no_promise() {
+        (FIRST_SEED_WITH_ORDERS..).take(12).for_each(replay);
+    }
 }
