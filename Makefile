@@ -1,15 +1,16 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dist dev lint check test test-skipped test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dist dev lint check test test-slow release-check test-skipped test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
 QUICK := $(TARGET)/debug/grapevine
+SERVER_TESTS := cargo test --workspace --exclude web --no-default-features --test it
 # Packagers can also set DESTDIR.
 PREFIX ?= /usr/local
 INSTALLED = $(DESTDIR)$(PREFIX)/bin/grapevine
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "make %-12s %s\n", $$1, $$2 }'
+	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "make %-15s %s\n", $$1, $$2 }'
 
 setup: ## install the WASM target and wasm-opt (undo: scripts/wasm-setup.sh --undo)
 	@scripts/wasm-setup.sh
@@ -46,10 +47,16 @@ lint: ## check formatting, and run clippy and shellcheck
 
 check: lint ## lint, then run the API guard and the library tests, which need no browser or server
 	@scripts/test-setup.sh --runner
-	@scripts/test-run.sh --workspace --exclude web --tests -E 'not (binary_id(server::it) | binary_id(shared::it) | test(shared_store))'
+	@scripts/test-run.sh --workspace --exclude web --no-default-features --tests -E 'not (binary_id(server::it) | binary_id(shared::it) | test(shared_store))'
 
-test: ## unpack the test servers and Chromium if missing, and run all tests, or some: make test ARGS=deployments::
+test: ## unpack the test servers and Chromium if missing, and run all but the slow tests, or any by name: make test ARGS=deployments::
 	@scripts/test.sh $(ARGS)
+
+test-slow: ## run the tests that make test leaves out
+	@scripts/test.sh --slow
+
+release-check: ## check what a release needs besides the tests, or some parts: make release-check PARTS="macos compat"
+	@scripts/release-check.sh $(PARTS)
 
 test-skipped: ## install the packages that make test lacked, and run the tests that it skipped (needs root)
 	@scripts/test-skipped.sh
@@ -63,7 +70,7 @@ test-package: ## test the installer, the static binaries and the packages, and t
 test-rabbitmq4: ## run the tests that need a broker against RabbitMQ 4 (needs micromamba)
 	@scripts/test-rabbitmq4.sh
 
-compat: ## run releases 0.1.0 to 0.5.0 with this checkout in mixed overlays
+compat: ## run releases 0.1.0 to 0.6.0 with this checkout in mixed overlays
 	@scripts/compat.sh
 
 fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)
@@ -75,10 +82,10 @@ soak: ## run longer fault tests: make soak SEEDS=5000..9000 KILLS=500 (default 5
 	@GRAPEVINE_SEEDS=1..4 cargo test --release -p shared --test it -- meets_bounds meet_bounds percent_failure
 	@GRAPEVINE_SEEDS=$(or $(SEEDS),1000..11000) cargo test --release -p grapevine-fleet --lib rollout_driver::tests::simulation -- --nocapture
 	@scripts/test-setup.sh
-	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it multi_host::model
-	@GRAPEVINE_KILLS=$(or $(KILLS),200) cargo test --workspace --exclude web --test it live_tree_is_complete
-	@GRAPEVINE_PUSHES=48 cargo test --workspace --exclude web --test it random_edits
-	@cargo test --workspace --exclude web --test it broker_cluster -- --ignored
+	@GRAPEVINE_KILLS=$(or $(KILLS),200) $(SERVER_TESTS) multi_host::model
+	@GRAPEVINE_KILLS=$(or $(KILLS),200) $(SERVER_TESTS) live_tree_is_complete
+	@GRAPEVINE_PUSHES=48 $(SERVER_TESTS) random_edits
+	@$(SERVER_TESTS) broker_cluster -- --ignored
 
 bench: ## benchmark the codec, merging, reconciliation and the simulator
 	@cargo bench -p shared --bench core

@@ -2,6 +2,7 @@
 # Checks that the product compiles without its `released` modules, which exist only for other programs.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+WASM_NO_OPT=1 scripts/wasm-setup.sh
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 export CARGO_TARGET_DIR
 copy=$CARGO_TARGET_DIR/without-released
@@ -15,7 +16,8 @@ grep -rlZE --include='*.rs' '^(mod released;|pub use crate::released::)' "$copy"
 sed -i -E 's/^(version = "[0-9.]+)"/\1-without-released"/' "$copy/Cargo.toml"
 
 # Cargo runs in the checkout, because rustup chooses the toolchain by the working directory.
-check() { cargo check --quiet --offline --manifest-path "$copy/Cargo.toml" "$@"; }
+check() { cargo check --quiet --manifest-path "$copy/Cargo.toml" "$@"; }
 # The second package gives the dependencies the features that clippy has checked them with.
 check -p server -p grapevine-test-features --bin grapevine
-check -p web --target wasm32-unknown-unknown --profile wasm-release
+check -p web --target wasm32-unknown-unknown --profile wasm-quick \
+    --config profile.wasm-quick.package.web.debug-assertions=false

@@ -111,7 +111,7 @@ for RELEASE; do
 done
 if [ -z "$NEW" ]; then
     say "building the working tree"
-    cargo build --workspace --exclude web --target-dir "$TARGET"
+    cargo build -p server -p grapevine-test-features --bin grapevine --target-dir "$TARGET"
     NEW=$TARGET/debug/grapevine
 fi
 

@@ -63,9 +63,8 @@ have_python_linters || stage "install ruff and mypy" install_python_linters
 stage "ruff and mypy" check_python
 stage "features" scripts/check-features.sh
 stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnings
-# The release profile shares compiled macros with the dashboard build.
-stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-release \
-    --lib --bins --test released_paths -- -D warnings
-stage "released modules" scripts/check-released.sh
+# The profile shares compiled macros with the dashboard of the tests. Without debug assertions, the code is that of a release.
+stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-quick \
+    --config profile.wasm-quick.package.web.debug-assertions=false --lib --bins --test released_paths -- -D warnings
 stage "clippy (bundler)" cargo clippy --release --manifest-path scripts/pack/Cargo.toml \
     --target-dir "${CARGO_TARGET_DIR:-target}/pack" -- -D warnings

@@ -9,4 +9,4 @@ export GRAPEVINE_DASHBOARD_DIR=${CARGO_TARGET_DIR:-target}/web-release
 stage "browser set-up" scripts/test-setup.sh --browser
 scripts/wasm-setup.sh
 stage "optimised dashboard" scripts/web-build.sh "$GRAPEVINE_DASHBOARD_DIR"
-stage "dashboard tests" cargo test --workspace --exclude web --test it browser::optimised -- --ignored
+stage "dashboard tests" cargo test --workspace --exclude web --no-default-features --test it browser::optimised -- --ignored

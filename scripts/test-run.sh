@@ -3,6 +3,8 @@
 #
 # Rust's test harness cannot skip a test that has started. A test that lacks a prerequisite therefore records it and fails,
 # and test-or-skip.sh hides that failure from nextest. This script then counts the test as skipped. In CI it stays a failure.
+#
+# TEST_UNBUILT is the number of slow tests that nextest cannot count, because they were not compiled.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
@@ -77,7 +79,7 @@ say "tests: started"
 mkdir -p "${SKIPPED%/*}"
 status=0
 # Tests run make and these scripts too, and must not inherit this run's variables.
-env -u ARGS -u MAKEFLAGS -u MAKELEVEL -u GRAPEVINE_STAGES PATH="$PATH:/usr/sbin:/sbin" \
+env -u ARGS -u MAKEFLAGS -u MAKELEVEL -u GRAPEVINE_STAGES -u TEST_UNBUILT PATH="$PATH:/usr/sbin:/sbin" \
     cargo-nextest nextest run "${options[@]}" "$@" 2>&1 | tee -i "$LOG" | follow || status=$?
 say "tests: finished in $SECONDS s"
 remember_skipped
@@ -88,4 +90,8 @@ read -r selected finished succeeded <"$work/totals"
 skipped=$(wc -l <"$TEST_SKIPPED")
 [ "$finished" = "$selected" ] || echo "$((selected - finished)) tests did not start"
 echo "tests: $((succeeded - skipped)) passed, $((finished - succeeded)) failed, $skipped skipped"
+if [ -n "${TEST_UNBUILT:-}" ]; then
+    filtered=$(sed -nE 's/^ +Starting .* ([0-9]+) tests? .*via profile.default.default-filter.*/\1/p' "$LOG")
+    echo "$((${filtered:-0} + TEST_UNBUILT)) slow tests were left out; to run them: make test-slow"
+fi
 exit "$status"

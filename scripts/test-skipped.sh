@@ -40,7 +40,7 @@ scripts/test-setup.sh
 install_packages
 
 # Root runs only the finished test programs. Running Cargo as root would leave files that the user cannot replace.
-selection=(--workspace --exclude web --tests)
+read -ra selection <<<"$(scripts/test-targets.sh)"
 scripts/build.sh --tests "${selection[@]}"
 mkdir -p "$TARGET/nextest/default"
 cargo metadata --format-version 1 --filter-platform "$(rustc --print host-tuple)" >"$TARGET/nextest/cargo.json"
@@ -50,4 +50,4 @@ cargo-nextest nextest list "${selection[@]}" --list-type binaries-only --message
 # shellcheck disable=SC2016
 as_root env CI=true PATH="$PATH" RUSTUP_HOME="${RUSTUP_HOME:-$HOME/.rustup}" XDG_DATA_HOME="${TOOLS%/*}" CARGO_TARGET_DIR="$TARGET" \
     bash -c 'trap "chown -Rh --from=0 $0 \"\$CARGO_TARGET_DIR\"" EXIT; scripts/test-run.sh "$@"' "$(id -u):$(id -g)" \
-    --cargo-metadata "$TARGET/nextest/cargo.json" --binaries-metadata "$TARGET/nextest/binaries.json" -- --exact "${tests[@]}"
+    --ignore-default-filter --cargo-metadata "$TARGET/nextest/cargo.json" --binaries-metadata "$TARGET/nextest/binaries.json" -- --exact "${tests[@]}"

@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
 # Prints the arguments with which Cargo builds the tests whose names contain one of the filters. It may select more.
 #
-#   scripts/test-targets.sh [FILTER...]   without a filter, or with an option, it selects all tests
+#   scripts/test-targets.sh [FILTER...]   with an option, it selects all tests; without arguments, all but the views' tests
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
+# The `dashboard` crate's default feature is its views, whose native build of Leptos takes minutes.
+WITHOUT_VIEWS=--no-default-features
+
 select_all() {
-    echo --workspace --exclude web --tests
+    echo --workspace --exclude web --tests "$@"
     exit
 }
 
@@ -23,7 +26,7 @@ may_match() {
     return 1
 }
 
-[ $# -gt 0 ] || select_all
+[ $# -gt 0 ] || select_all "$WITHOUT_VIEWS"
 for filter; do [[ $filter =~ ^[[:alnum:]_:]+$ ]] || select_all; done
 selected=()
 for dir in dashboard shared server server/crates/*; do
@@ -37,5 +40,9 @@ for dir in dashboard shared server server/crates/*; do
         done
     done
 done
-[ ${#selected[@]} -gt 0 ] || select_all
-printf '%s\n' --package=grapevine-test-features "${selected[@]}" | sort -u | xargs
+features=("$WITHOUT_VIEWS")
+for filter; do
+    if may_match dashboard/src/views "$filter"; then features=(); fi
+done
+[ ${#selected[@]} -gt 0 ] || select_all "${features[@]}"
+printf '%s\n' --package=grapevine-test-features "${selected[@]}" "${features[@]}" | sort -u | xargs

@@ -1,5 +1,9 @@
 #!/usr/bin/env bash
-# What `make test` does: sets up what the tests need, builds and runs them. Arguments go to nextest.
+# Sets up what the tests need, builds them and runs them.
+#
+#   scripts/test.sh             the tests outside `slow` modules
+#   scripts/test.sh --slow      the others
+#   scripts/test.sh ARG...      tests of both kinds that these arguments of nextest select
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
@@ -7,14 +11,49 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 [ "$(uname -s)" = Linux ] || die "the tests need Linux; scripts/test-quick-start.sh runs the README's commands here"
 require_rust
-read -ra selection <<<"$(scripts/test-targets.sh "$@")"
-case " ${selection[*]} " in
-    *" --workspace "* | *" --package=server "*"--test=it "* | *" --test=store "*) stage "test set-up" scripts/test-setup.sh ;;
-    *) stage "test set-up" scripts/test-setup.sh --runner ;;
+
+# The views' tests need a native build of Leptos. With the other tests, that would change the `dashboard` crate under them.
+VIEWS=(--package=dashboard --package=grapevine-test-features --lib)
+
+# Downloads the servers while the compiler works.
+prepare() {
+    local setup=(scripts/test-setup.sh) downloads
+    case " $* " in
+        *" --workspace "* | *" --package=server "*"--test=it "* | *" --test=store "*) ;;
+        *) setup+=(--runner) ;;
+    esac
+    set -m # its own process group, so that Ctrl+C can end all of it
+    stage "test set-up" "${setup[@]}" </dev/null &
+    downloads=$!
+    set +m
+    trap 'kill -- -'"$downloads"' 2>/dev/null || true' EXIT
+
+    # Only the server's tests need the dashboard.
+    case " $* " in
+        *" --workspace "* | *" --package=server "*) stage "build" scripts/build.sh --tests "$@" ;;
+        *) WASM_NO_OPT=1 scripts/wasm-setup.sh ;;
+    esac
+    wait "$downloads"
+    trap - EXIT
+}
+
+case "$*" in
+    "")
+        read -ra selection <<<"$(scripts/test-targets.sh)"
+        prepare "${selection[@]}"
+        TEST_UNBUILT=$(grep -rh '#\[test\]' dashboard/src/views* | wc -l) exec scripts/test-run.sh "${selection[@]}"
+        ;;
+    --slow)
+        read -ra selection <<<"$(scripts/test-targets.sh)"
+        prepare "${selection[@]}"
+        views=0
+        scripts/test-run.sh --ignore-default-filter "${VIEWS[@]}" views:: || views=$?
+        scripts/test-run.sh --profile slow "${selection[@]}"
+        [ "$views" = 0 ] || die "the tests of the dashboard's views, which ran first, have failed; see above"
+        ;;
+    *)
+        read -ra selection <<<"$(scripts/test-targets.sh "$@")"
+        prepare "${selection[@]}"
+        exec scripts/test-run.sh --ignore-default-filter "${selection[@]}" "$@"
+        ;;
 esac
-# Only the server's tests need the dashboard.
-case " ${selection[*]} " in
-    *" --workspace "* | *" --package=server "*) stage "build" scripts/build.sh --tests "${selection[@]}" ;;
-    *) WASM_NO_OPT=1 scripts/wasm-setup.sh ;;
-esac
-exec scripts/test-run.sh "${selection[@]}" "$@"

@@ -5,7 +5,7 @@ TOOLS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools
 CONDA_FORGE=https://conda.anaconda.org/conda-forge
 NEXTEST_VERSION=0.9.132
 . scripts/prerequisites.sh
-PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$UNPACKED/bin:$PATH
+PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$TOOLS/cargo-deny/bin:$UNPACKED/bin:$PATH
 
 # The Python that is unpacked for the tests has no pip.
 system_python() { PATH=${PATH//"$UNPACKED/bin:"/} python3 "$@"; }
@@ -72,6 +72,11 @@ install_seaweedfs() {
 install_actionlint() {
     install_package actionlint 1.7.12 h8bc977c_0 1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209 ||
         die "failed to install actionlint; put it in PATH"
+}
+
+install_cargo_deny() {
+    install_package cargo-deny 0.19.0 hb17b654_0 2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8 ||
+        die "failed to install cargo-deny; put it in PATH"
 }
 
 # Also fails if nextest is older than .config/nextest.toml requires.

@@ -10,12 +10,14 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 jobs:
   ci:
-    runs-on: ubuntu-latest
-    timeout-minutes: 180
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
     # The scripts install Debian's packages, and some tests mount file systems and create network namespaces.
     container:
       image: rust:1.96-bookworm
       options: --init --privileged --shm-size 2g
+      # The container's own files are on overlayfs, where a peer cannot tell that a file is open.
+      volumes: ['/tmp']
     steps:
       - uses: actions/checkout@v4
         with:
@@ -23,12 +25,11 @@ jobs:
       # .ci/run never asks rustup to download.
       - run: |
           rustup component add clippy rustfmt
-          rustup target add wasm32-unknown-unknown aarch64-apple-darwin
-          rustup toolchain install "$(bash -c '. scripts/say.sh && oldest_rust')" --profile minimal --target wasm32-unknown-unknown
+          rustup target add wasm32-unknown-unknown
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run
   macos:
-    runs-on: macos-latest
+    runs-on: macos-15
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4

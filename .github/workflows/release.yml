@@ -5,8 +5,11 @@ on:
 permissions:
   contents: write
 jobs:
+  check:
+    uses: ./.github/workflows/release-check.yml
   dist:
-    runs-on: ubuntu-latest
+    needs: check
+    runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
@@ -30,7 +33,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
   macos:
     needs: dist
-    runs-on: macos-latest
+    runs-on: macos-15
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
