@@ -20,10 +20,14 @@ const HOLD_TIME: Duration = Duration::from_micros(100);
 pub(super) const BARGING: &str = "whoever is there";
 const FIFO: &str = "who asked first";
 
+fn policies() -> [(&'static str, Semaphore); 2] {
+    [(BARGING, Semaphore::barging(1)), (FIFO, Semaphore::new(1))]
+}
+
 /// Runs the barging and FIFO semaphore demos and records the results. Fails, after joining the running threads, if a
 /// thread cannot be spawned.
 pub(super) fn run(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
-    for (served, permits) in [(BARGING, Semaphore::barging(1)), (FIFO, Semaphore::new(1))] {
+    for (served, permits) in policies() {
         let config = recorder.config();
         let done = AtomicBool::new(false);
         let threads = thread::scope(|scope| {
@@ -78,15 +82,18 @@ mod tests {
     use super::super::new_run;
     use super::*;
 
+    /// How many turns a thread gets is up to the scheduler. The semaphore's tests check the order of the turns.
     #[test]
-    fn fifo_shares_the_permit_evenly() {
-        let run = Mutex::new(new_run(LabConfig { race_threads: 3, race_ms: 100, ..LabConfig::default() }));
+    fn each_policy_reports_the_turns_of_every_thread() {
+        let run = Mutex::new(new_run(LabConfig { race_threads: 3, race_ms: 20, ..LabConfig::default() }));
         super::run(&Recorder::new(&run, &|_| ()), &StopSignal::default()).unwrap();
         let results = run.into_inner().unwrap().turns;
-        let [barging, fair] = results.as_slice() else { panic!("{results:?}") };
-        assert_eq!((barging.turns.len(), fair.turns.len()), (3, 3));
-        let (least, most) = (fair.turns.iter().min().unwrap(), fair.turns.iter().max().unwrap());
-        // Allow some slack, because the threads do not start and stop simultaneously.
-        assert!(*least > 0 && most - least <= most / 2, "{fair:?}");
+        let reported: Vec<_> = results.iter().map(|it| (it.served.as_str(), it.turns.len())).collect();
+        assert_eq!(reported, [(BARGING, 3), (FIFO, 3)]);
+    }
+
+    #[test]
+    fn only_the_barging_policy_lets_a_thread_overtake() {
+        assert_eq!(policies().map(|(name, permits)| (name, permits.is_barging)), [(BARGING, true), (FIFO, false)]);
     }
 }

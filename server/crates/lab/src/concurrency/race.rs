@@ -100,19 +100,23 @@ pub(super) fn run(method: Method, recorder: &Recorder<'_>, stop: &StopSignal) ->
     if stop.is_requested() {
         return Ok(());
     }
+    recorder.race(describe(method, runner.threads, &outcome));
+    Ok(())
+}
+
+fn describe(method: Method, threads: u32, outcome: &RaceResult) -> RaceOut {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let elapsed_us = micros(outcome.elapsed);
-    recorder.race(RaceOut {
+    RaceOut {
         method: method.name().to_owned(),
-        threads: runner.threads,
+        threads,
         expected: outcome.expected,
         actual: outcome.actual,
         lost: outcome.expected.saturating_sub(outcome.actual),
         elapsed_us,
         per_second: per_second(outcome.actual, elapsed_us),
         at_once_percent: micros(outcome.cpu_time).saturating_mul(100) / elapsed_us.max(1),
-    });
-    Ok(())
+    }
 }
 
 fn per_second(count: u64, elapsed_us: u64) -> u64 {
@@ -254,13 +258,19 @@ mod tests {
     }
 
     #[test]
+    fn race_lasts_its_time_and_measures_the_cpu_time_of_its_threads() {
+        let time = Duration::from_millis(20);
+        let runner = RaceRunner { threads: 2, time, stop: &StopSignal::default() };
+        let outcome = runner.run(&|| || (), || 0).unwrap();
+        assert!(outcome.elapsed >= time && !outcome.cpu_time.is_zero());
+    }
+
+    #[test]
     fn rate_is_count_over_elapsed_time() {
-        for method in Method::ALL {
-            let result = result(method, 2);
-            assert!(result.actual > 0 && result.elapsed_us >= 20_000, "{result:?}");
-            assert!((1..=200).contains(&result.at_once_percent), "{result:?}");
-            assert_eq!(result.per_second, per_second(result.actual, result.elapsed_us));
-        }
+        let elapsed = Duration::from_secs(2);
+        let outcome = RaceResult { expected: 1000, actual: 600, elapsed, cpu_time: Duration::from_secs(3) };
+        let result = describe(Method::LoadStore, 2, &outcome);
+        assert_eq!([result.elapsed_us, result.per_second, result.at_once_percent], [2_000_000, 300, 150]);
         assert_eq!(per_second(3, 2_000_000), 1);
         assert_eq!(per_second(u64::MAX / 2, 1_000_000), u64::MAX / 2);
     }

@@ -11,7 +11,7 @@ use crate::concurrency::lock;
 pub(super) struct Semaphore {
     total: u32,
     /// Whether a new request may overtake waiting threads.
-    is_barging: bool,
+    pub(super) is_barging: bool,
     state: Mutex<State>,
     changed: Condvar,
 }
