@@ -44,6 +44,7 @@ mod hints;
 mod hooks;
 mod installer;
 mod interrupted_commits;
+mod leftovers;
 mod legacy_protocol;
 mod limits;
 mod listener;

@@ -12,6 +12,7 @@ use std::process::Command;
 
 use grapevine_base::log_lines::{HOLDS, LISTENING, Line, READY};
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::leftovers::end_with_test;
 use grapevine_testbed::nginx::Nginx;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::prerequisites::require;
@@ -95,7 +96,7 @@ impl Machine {
     fn bash(&self) -> Command {
         let path = format!("{}:{}:/usr/sbin", self.path("target/debug").display(), std::env::var("PATH").unwrap());
         let mut bash = Command::new("bash");
-        bash.arg("-c").current_dir(self.0.path()).env("PATH", path).env("HOME", self.0.path());
+        end_with_test(&mut bash).arg("-c").current_dir(self.0.path()).env("PATH", path).env("HOME", self.0.path());
         bash.env("ROOT", root()).env("CARGO", env!("CARGO")).env_remove("MAKEFLAGS").env_remove("CARGO_TARGET_DIR");
         bash
     }

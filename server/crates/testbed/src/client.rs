@@ -9,6 +9,7 @@ use shared::wire::rest::Problem;
 use tempfile::TempDir;
 
 use crate::fleet::Fleet;
+use crate::leftovers::end_with_test;
 use crate::process::binary;
 use crate::proxy::PendingInterruption;
 
@@ -62,7 +63,7 @@ impl Workspace {
         let mut command = Command::new(binary());
         command.args(args.split(' ')).current_dir(&self.dir).env("GRAPEVINE_URL", &self.url);
         command.env("GRAPEVINE_USER", "alice").env_remove("RUST_LOG");
-        command.env("XDG_CACHE_HOME", self.path("cache"));
+        end_with_test(&mut command).env("XDG_CACHE_HOME", self.path("cache"));
         for name in ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"] {
             command.env_remove(name);
         }

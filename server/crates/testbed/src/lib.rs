@@ -14,6 +14,7 @@ pub mod client;
 pub mod deployment;
 pub mod fleet;
 pub mod hooks;
+pub mod leftovers;
 pub mod machine;
 pub mod nginx;
 pub mod node;

@@ -15,6 +15,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use rustix::process::{Pid, Signal, kill_process};
 use shared::ids::Version;
 
+use crate::leftovers::end_with_test;
 use crate::wait::{TIMEOUT, wait_until_stopped};
 
 /// Returns the path of the `grapevine` binary that Cargo built with the running test.
@@ -88,7 +89,7 @@ impl Process {
     }
 
     fn spawn(command: &mut Command, name: String) -> Self {
-        let mut child = command
+        let mut child = end_with_test(command)
             .env_remove("RUST_LOG")
             .stdin(Stdio::null())
             .stdout(Stdio::null())

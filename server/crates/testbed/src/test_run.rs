@@ -27,10 +27,14 @@ fn stat_field(pid: u32, position: usize) -> Option<String> {
     Some(stat.rsplit_once(") ")?.1.split(' ').nth(position)?.to_owned())
 }
 
+/// Returns a name for a running process. It includes the start time, because process IDs are reused.
+pub(crate) fn identify(pid: u32) -> String {
+    format!("{pid}-{}", stat_field(pid, START_TIME).unwrap())
+}
+
 /// Returns the path of a file that is deleted after the run.
 pub(crate) fn path(name: &str) -> PathBuf {
-    // Process IDs are reused, so the start time tells this run from one that left its directory behind.
-    let dir = env::temp_dir().join(format!("grapevine-run-{}-{}", *RUNNER, stat_field(*RUNNER, START_TIME).unwrap()));
+    let dir = env::temp_dir().join(format!("grapevine-run-{}", identify(*RUNNER)));
     if fs::create_dir(&dir).is_ok() {
         drop(remove_at_exit(&dir));
     }
