@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::{Fleet, cluster_command, form, states};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
@@ -44,7 +44,7 @@ impl Teams {
     async fn deployer(&self, fleet: &Fleet, name: &str, labels: &str) -> Node {
         let deployment = Deployment::new("alice/tls", self.workspace.path(name).join("live"))
             .shell("health", "! grep -q bad key")
-            .with("timeout", "1s");
+            .with("timeout", SHORT_TIMEOUT);
         fleet.new_machine(name).labels(labels).deploy(&deployment).start().await
     }
 

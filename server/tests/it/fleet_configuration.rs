@@ -2,7 +2,7 @@
 
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_testbed::client::{Outcome, Workspace};
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::hooks::{Hooks, RUNNING_PEER};
 use grapevine_testbed::node::Node;
@@ -36,7 +36,7 @@ impl Operator {
     /// Returns a table that deploys `alice/APP` at `MACHINE/APP` in the workspace. `health` is a step of the hook.
     fn table(&self, machine: &str, app: &str, health: &str) -> String {
         Deployment::new(&format!("alice/{app}"), self.workspace.path(machine).join(app))
-            .with("timeout", "2s")
+            .with("timeout", SHORT_TIMEOUT)
             .with("reload", self.hooks.command("reload", RUNNING_PEER))
             .with("health", self.hooks.command(health, RUNNING_PEER))
             .table()

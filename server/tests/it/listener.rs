@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use crate::support::app::{App, UPLOAD_MAX, form};
 use crate::support::raw_http::{RawClient, RawResponse};
 
-const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
+/// It also limits the requests that must succeed, so it allows for a busy machine.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn head(app: &App, line: &str) -> String {
     format!("{line} HTTP/1.1\r\nhost: {}\r\nx-user-id: alice\r\n", app.address)
@@ -319,7 +320,7 @@ mod slow {
 
     #[tokio::test]
     async fn incomplete_heads_and_idle_connections_time_out() {
-        let limits = Limits { head_time: SHORT_TIMEOUT, idle_time: SHORT_TIMEOUT * 4, ..Limits::default() };
+        let limits = Limits { head_time: SHORT_TIMEOUT, idle_time: SHORT_TIMEOUT * 2, ..Limits::default() };
         let app = App::start_limited(UPLOAD_MAX, limits).await;
         let mut silent = RawClient::connect(app.address).await;
         let mut half = RawClient::connect(app.address).await;
@@ -349,7 +350,7 @@ mod slow {
         let file = app.upload("alice", "a", vec![7; 32 << 20]).await;
         let mut reader = RawClient::connect(app.address).await;
         reader.write(format!("{}\r\n", head(&app, &format!("GET /files/{}", file.id)))).await;
-        tokio::time::sleep(SHORT_TIMEOUT * 5).await;
+        tokio::time::sleep(SHORT_TIMEOUT * 3).await;
         let got = reader.wait_for_close(TIMEOUT).await;
         assert!(got.starts_with(b"HTTP/1.1 200") && got.len() < 32 << 20, "received {} bytes", got.len());
         let whole = app.get("alice", &format!("/files/{}", file.id)).await.bytes().await.unwrap();

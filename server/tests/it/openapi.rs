@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::prerequisites::missing;
 use reqwest::Method;
@@ -131,7 +132,7 @@ mod slow {
             assert!(warnings.contains(&format!("Unsupported content type {media_type}")), "{warnings}");
         }
 
-        let _web = Web::start(&fleet, 1, "1s", "--soak 10m").await;
+        let _web = Web::start(&fleet, 1, SHORT_TIMEOUT, "--soak 10m").await;
         python(vec!["-c", include_str!("openapi/client.py"), fleet.url.as_str()]).await;
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::notification::NotifyEvent::{Recovered, Unhealthy};
 use grapevine_testbed::client::{Outcome, Workspace};
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::hooks::{Hooks, Run};
 use grapevine_testbed::node::Node;
@@ -42,7 +42,10 @@ impl Site {
         let table = |machine: &str, (name, link, keys): &(&str, &str, &str)| {
             let deployment = Deployment::new(&format!("alice/{name}"), self.workspace.path(machine).join(link));
             let deployment = deployment.hooks(&self.hooks, machine, &["reload", "health", "drain", "undrain"]);
-            format!("{}{keys}\n", deployment.with("timeout", "1s").with("labels", format!("host={machine}")).table())
+            format!(
+                "{}{keys}\n",
+                deployment.with("timeout", SHORT_TIMEOUT).with("labels", format!("host={machine}")).table()
+            )
         };
         let machines = (1..=self.machines.len()).map(|number| format!("web-{number}"));
         let text: String = machines.flat_map(|machine| tables.iter().map(move |it| table(&machine, it))).collect();

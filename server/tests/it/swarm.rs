@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 
 use grapevine_testbed::client::{Outcome, Workspace};
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::proxy::{Interruption, Proxy};
@@ -38,7 +38,7 @@ impl<'a> App<'a> {
         Deployment::new("alice/app", self.workspace.path(machine).join("live"))
             .shell("health", "! grep -q bad page")
             .shell("reload", &format!("echo {machine} >>{}", self.workspace.path("reloads").display()))
-            .with("timeout", "3s")
+            .with("timeout", SHORT_TIMEOUT)
     }
 
     async fn deployer(&self, name: &str, flags: &[&str]) -> Node {

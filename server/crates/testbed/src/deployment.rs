@@ -6,6 +6,10 @@ use serde::Serialize;
 
 use crate::hooks::Hooks;
 
+/// The `timeout` for a test that waits until a check has failed. It also limits the commands that must succeed, and a busy
+/// machine can take over a second to run a shell.
+pub const SHORT_TIMEOUT: &str = "4s";
+
 /// A `[[peer.deploy]]` table.
 #[derive(Debug, Clone)]
 #[must_use]

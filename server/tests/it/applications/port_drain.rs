@@ -4,6 +4,7 @@ use std::fs;
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::wait::eventually;
@@ -18,7 +19,7 @@ fn keys(port: u16) -> String {
 /// The page `migration` also breaks the release that the peer reverts to.
 fn fragile_keys(drain: &str) -> String {
     const HEALTH: &str = "read -r page <page; [ $page != migration ] || : >../../sick; [ ! -e ../../sick ]";
-    format!("unit = 'shop'\ndrain = {{ {drain} }}\nhealth = ['/bin/sh', '-c', '{HEALTH}']\ntimeout = '2s'")
+    format!("unit = 'shop'\ndrain = {{ {drain} }}\nhealth = ['/bin/sh', '-c', '{HEALTH}']\ntimeout = '{SHORT_TIMEOUT}'")
 }
 
 fn drain_unit(port: u16) -> String {
@@ -123,7 +124,7 @@ mod slow {
         let report = printed(shop.workspace.expect(0, "status code --wait 1m"));
         assert!(!report.contains("keep-alive"), "{report}");
 
-        shop.define(&format!("{service}\ntimeout = '3s'"));
+        shop.define(&format!("{service}\ntimeout = '{SHORT_TIMEOUT}'"));
         let _idle = connect("127.0.0.2", port);
         let report = push(&shop.workspace, "three", 0);
         assert!(report.contains("keep-alive"), "{report}");

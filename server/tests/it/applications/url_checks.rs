@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
@@ -123,7 +123,7 @@ mod slow {
             ("tls", format!("https://{tls}/"), "certificate", "verify = false"),
         ];
         let names: Vec<_> = cases.iter().map(|(name, url, ..)| (*name, health(url))).collect();
-        let mut machine = deploy(&fleet, &workspace, "1s", &names).await;
+        let mut machine = deploy(&fleet, &workspace, SHORT_TIMEOUT, &names).await;
         let mut outputs = Vec::new();
         for (name, _, cause, remedy) in cases {
             let report = wait_for_output(&workspace, &format!("status {name}"), cause).await;
@@ -143,7 +143,7 @@ mod slow {
         let workspace = Workspace::new(&fleet);
         let address = serve(respond);
         let names = ["broken", "stalled", "endless"].map(|name| (name, format!("health = 'http://{address}/{name}'")));
-        let _machine = deploy(&fleet, &workspace, "2s", &names).await;
+        let _machine = deploy(&fleet, &workspace, SHORT_TIMEOUT, &names).await;
         wait_for_output(&workspace, "status broken", "/broken broke off").await;
         wait_for_output(&workspace, "status stalled", "/stalled did not finish its response").await;
         wait_for_output(&workspace, "status endless", "1 of 1 machine done").await;

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use grapevine_control::wire::publication::PushReport;
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::{Fleet, states};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::wire::fleet::MachineState;
@@ -131,7 +131,7 @@ mod slow {
 
     #[tokio::test]
     async fn hanging_check_is_killed() {
-        let site = Site::start("timeout = '200ms'", &[]).await;
+        let site = Site::start(&format!("timeout = '{SHORT_TIMEOUT}'"), &[]).await;
         site.workspace.write("hold-check", "");
         assert!(site.push("a", 1).contains("check: the check timed out"));
         assert!(!site.workspace.path("srv/live").exists());

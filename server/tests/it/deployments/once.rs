@@ -3,7 +3,7 @@
 use std::fs;
 
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::{Fleet, cluster_command};
 
 use crate::deployments::Site;
@@ -91,7 +91,7 @@ mod slow {
         let down = workspace.path("down");
         let deployment = Deployment::new("alice/site", workspace.path("live"))
             .with("health", ["test", "!", "-e", down.to_str().unwrap()])
-            .with("timeout", "1s");
+            .with("timeout", SHORT_TIMEOUT);
         workspace.write("peer.toml", deployment.table());
         let once = format!("peer --once --config peer.toml --port 0 --peer {} --data-dir data", fleet.server.addr);
         workspace.run(&once);

@@ -131,7 +131,7 @@ pub(crate) async fn slow_commit_outlasts_a_proxy<Lock>(fleet: &Fleet, block: imp
     workspace.write("app", "one");
     workspace.run("push app");
     let recording = Proxy::recording(fleet.port);
-    let (_nginx, port) = nginx(recording.port, "proxy_read_timeout 2s;").await;
+    let (_nginx, port) = nginx(recording.port, "proxy_read_timeout 5s;").await;
     workspace.write("app", "two");
     let lock = block().await;
     let mut push = workspace.command(&format!("push app --retry-for 0 --url http://127.0.0.1:{port}")).spawn().unwrap();

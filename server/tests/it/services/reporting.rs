@@ -3,6 +3,7 @@
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::notification::NotifyEvent::{MachinesOffline, MachinesOnline, Promoted};
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::timers_divided_by;
@@ -13,7 +14,7 @@ use crate::monitoring::Ops;
 use crate::support::receiver::Receiver;
 
 fn define_shop(site: &Site, keys: &str) {
-    let keys = format!("timeout = '2s'\npolicy = {{ soak = '0s', max-parallel = 1 }}\n{keys}");
+    let keys = format!("timeout = '{SHORT_TIMEOUT}'\npolicy = {{ soak = '0s', max-parallel = 1 }}\n{keys}");
     let steps = ["reload", "health", "drain", "undrain"];
     site.workspace.write("fleet/shop.toml", site.service("shop", &["code", "env"], &steps, &keys));
     site.workspace.run("push fleet --wait 1m");

@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use grapevine_blob::directory;
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::eventually;
@@ -330,7 +330,7 @@ mod slow {
         let workspace = Workspace::new(&fleet);
         let log = workspace.path("loaded");
         let reload = format!("if test -e bad; then echo converted >large/a; fi; wc -c <large/a >>{}", log.display());
-        let deployment = linked_deployment(&workspace).shell("reload", &reload).with("timeout", "1s");
+        let deployment = linked_deployment(&workspace).shell("reload", &reload).with("timeout", SHORT_TIMEOUT);
         let mut peer = fleet.new_machine("web").deploy(&deployment).flags(&["--download-limit=4MiB"]).start().await;
         workspace.write("site/large/a", random_bytes(1, LARGE));
         workspace.run("push site --wait 1m");

@@ -7,7 +7,7 @@ use grapevine_control::wire::publication::PushReport;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::{Fleet, states};
 use grapevine_testbed::machine::NewMachine;
 use grapevine_testbed::process::timers_divided_by;
@@ -42,7 +42,7 @@ mod slow {
     #[tokio::test]
     async fn unhealthy_live_release_is_failed_in_every_view() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start_with_short_timers(&fleet, 2, "1s", "").await;
+        let web = Web::start_with_short_timers(&fleet, 2, SHORT_TIMEOUT, "").await;
         let has_reason = |error: Option<&str>| error.is_some_and(|error| error.contains("connection refused"));
         web.workspace.write("sick-web-1", "");
         let release =
@@ -162,7 +162,7 @@ mod slow {
     #[tokio::test]
     async fn abort_counts_only_the_machines_that_failed() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 3, "1s", "--soak 0").await;
+        let web = Web::start(&fleet, 3, SHORT_TIMEOUT, "--soak 0").await;
         let report: PushReport = serde_json::from_str(&web.push("bad", " --wait 1m --json", 1).stdout).unwrap();
         fleet.wait_for_rollout(&web.file, |delivery| delivery.complete).await;
         let stages: StagesOut = fleet.get(&web.route("stages")).await;
@@ -182,7 +182,7 @@ mod slow {
     #[tokio::test]
     async fn abort_names_the_version_that_the_machines_return_to() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 2, "1s", "").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
         web.push("bad", "", 0);
         fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.count(ReleaseState::Failed) == 2).await;
         web.wait_for_pages(&["good"; 2]).await;
@@ -198,7 +198,7 @@ mod slow {
     async fn held_machine_leaves_no_delivery_incomplete_or_failed_and_is_ready_after_a_restart() {
         let (server, machine) = (Ops::new(), Ops::new());
         let fleet = Fleet::cluster(0, &server.flags());
-        let mut web = Web::start(&fleet, 2, "1s", "").await;
+        let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
         let wait_for = async |count: u32| {
             let condition = r#"grapevine_condition_active{condition="rollout_failed",severity="warning"}"#;
             server.wait_for_values(&[("grapevine_rollouts_incomplete", count), (condition, count)]).await;

@@ -6,6 +6,7 @@ use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::publication::{PublishOut, PushReport};
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::{eventually, wait_for_content};
@@ -61,7 +62,7 @@ async fn candidate_passes_its_stages_before_anything_else_sees_it() {
 #[tokio::test]
 async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     let mut fleet = Fleet::cluster(0, &[]);
-    let web = Web::start(&fleet, 3, "1s", "--max-parallel 3 --soak 0").await;
+    let web = Web::start(&fleet, 3, SHORT_TIMEOUT, "--max-parallel 3 --soak 0").await;
     let report = web.push("bad", " --wait 1m", 1).stdout;
     assert!(report.starts_with("site: stage 1 of 2: web-1 failed: health: connection refused\n"), "{report}");
     assert!(report.ends_with("site: aborted; all 3 machines are on v1\n"), "{report}");
@@ -82,7 +83,8 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
 
     let dir = fleet.peer_dir();
     fleet.server.stop();
-    let _newcomer = Node::peer(dir, "web-4", &["--peer", &web.machines[0].addr, &web.deployment("web-4", "1s").flag()]);
+    let _newcomer =
+        Node::peer(dir, "web-4", &["--peer", &web.machines[0].addr, &web.deployment("web-4", SHORT_TIMEOUT).flag()]);
     wait_for_content(&web.workspace.path("web-4/live/page"), "good").await;
     fleet.server.restart();
     web.push("good", " --wait 1m", 0);

@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::process::short_timers;
@@ -30,7 +31,7 @@ pub(crate) async fn machines_return_a_newer_policy(
     back_up: impl Fn(&Workspace),
     restore: impl Fn(&mut Fleet, &Workspace),
 ) {
-    let mut web = Web::start(fleet, 2, "1s", "").await;
+    let mut web = Web::start(fleet, 2, SHORT_TIMEOUT, "").await;
     back_up(&web.workspace);
     web.workspace.run("policy site --stages 1,100% --soak 123ms");
     let policy = web.workspace.run("policy site");
@@ -175,7 +176,7 @@ mod slow {
     #[tokio::test]
     async fn without_a_server_an_unconfirmed_machine_reverts_and_the_rollout_returns_paused() {
         let mut fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 2, "2s", "--soak 1s").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 1s").await;
         web.workspace.write("hold", "");
         web.push("new", "", 0);
         web.wait_for_pages(&["new", "good"]).await;
@@ -238,7 +239,7 @@ mod slow {
     #[tokio::test]
     async fn canary_that_restarts_without_a_server_reverts_at_its_deadline() {
         let mut fleet = Fleet::cluster(0, &[]);
-        let mut web = Web::start(&fleet, 2, "2s", "--soak 5s").await;
+        let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 5s").await;
         web.push("new", "", 0);
         let is_soaking = async || web.workspace.read("web-1/.live.releases/state.json").contains("duration_ms");
         eventually("the canary soaks", is_soaking).await;

@@ -5,6 +5,7 @@ use std::io::Write as _;
 
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::{Polling, eventually};
 use shared::wire::fleet::{MachineState, RolloutState};
@@ -138,7 +139,7 @@ mod slow {
     async fn unhealthy_release_leaves_nothing_at_a_shared_path() {
         for policy in WITH_AND_WITHOUT_POLICY {
             let fleet = Fleet::cluster(0, &[]);
-            let web = Web::start_sharing(&fleet, 1, "1s", policy, &["settings.py"]).await;
+            let web = Web::start_sharing(&fleet, 1, SHORT_TIMEOUT, policy, &["settings.py"]).await;
             web.workspace.write("site/settings.py", "debug");
             web.push("bad", " --wait 1m", 1);
             assert_eq!(web.read_shared("settings.py"), [""; 2], "{policy:?}");
@@ -148,7 +149,7 @@ mod slow {
     #[tokio::test]
     async fn tolerated_failure_keeps_its_release_until_the_content_is_pushed_again() {
         let fleet = Fleet::cluster(0, &[]);
-        let mut web = Web::start(&fleet, 2, "3s", "--max-failures 1 --soak 500ms").await;
+        let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--max-failures 1 --soak 500ms").await;
         web.workspace.write("crash-web-1", "");
         web.push("new", " --wait 1m", 1);
         web.wait_for_state(&fleet, StagesState::Promoted).await;
@@ -221,7 +222,7 @@ mod slow {
     async fn report_warns_if_the_restored_release_is_unhealthy_too() {
         for policy in WITH_AND_WITHOUT_POLICY {
             let fleet = Fleet::cluster(0, &[]);
-            let web = Web::start(&fleet, 1, "1s", policy).await;
+            let web = Web::start(&fleet, 1, SHORT_TIMEOUT, policy).await;
             let report = web.push("migration", " --wait 1m", 1).stdout;
             assert!(report.contains("the service may be down"), "{policy:?}: {report}");
             assert_eq!(web.pages(), ["good"]);
@@ -251,7 +252,7 @@ mod slow {
     async fn reverted_release_stays_until_the_next_change() {
         for policy in WITH_AND_WITHOUT_POLICY {
             let fleet = Fleet::cluster(0, &[]);
-            let web = Web::start(&fleet, 1, "1s", policy).await;
+            let web = Web::start(&fleet, 1, SHORT_TIMEOUT, policy).await;
             let is_on_disk = || {
                 let mut releases = web.workspace.path("web-1/.live.releases").read_dir().unwrap().flatten();
                 releases.any(|release| fs::read(release.path().join("page")).is_ok_and(|page| page == b"bad"))

@@ -3,7 +3,7 @@
 use std::fs;
 
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
@@ -16,7 +16,7 @@ mod slow {
     #[tokio::test]
     async fn without_a_policy_health_must_pass_once_and_is_then_only_reported() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start_with_short_timers(&fleet, 1, "1s", "").await;
+        let web = Web::start_with_short_timers(&fleet, 1, SHORT_TIMEOUT, "").await;
         let failed = web.push("bad", " --wait 1m", 1);
         assert!(failed.stdout.contains("web-1  failed  health: connection refused (still on v1)"), "{failed:?}");
         assert!(failed.stderr.contains("new machines will get it"), "{failed:?}");
@@ -36,7 +36,7 @@ mod slow {
     async fn confirmed_machine_survives_a_restart_and_aborts_the_rollout_when_it_falls_ill() {
         let fleet = Fleet::cluster(0, &[]);
         // If the machine falls ill before its first check after the restart, it waits for the whole timeout.
-        let mut web = Web::start(&fleet, 2, "3s", "--stages 1,pause --soak 0").await;
+        let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--stages 1,pause --soak 0").await;
         web.push("new", "", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         let is_confirmed = async || web.workspace.read("web-1/.live.releases/state.json").contains("confirmed");
@@ -65,7 +65,7 @@ mod slow {
         let deployment = Deployment::new("alice/site", web.workspace.path("live"))
             .shell("reload", &format!("rm -f {passed}"))
             .shell("health", &health)
-            .with("timeout", "3s");
+            .with("timeout", SHORT_TIMEOUT);
         let machine = fleet.new_machine("web-1").deploy(&deployment).start().await;
         web.workspace.run("status site --wait 1m");
         web.workspace.run("policy site --stages 1 --soak 0");

@@ -8,7 +8,7 @@ use grapevine_control::wire::notification::NotifyEvent::{
 };
 use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::client::Workspace;
-use grapevine_testbed::deployment::Deployment;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::prerequisites::require;
@@ -27,7 +27,7 @@ use crate::support::receiver::{PATH, Receiver};
 
 /// Every host has `receiver`. A message too many would arrive before the next expected one.
 pub(crate) async fn each_event_is_announced_once(hosts: &mut [Fleet], receiver: &Receiver) {
-    let web = Web::start_with_short_timers(&hosts[0], 2, "1s", "").await;
+    let web = Web::start_with_short_timers(&hosts[0], 2, SHORT_TIMEOUT, "").await;
     for host in &*hosts {
         host.wait_for_machine("web-2", MachineState::Online).await;
     }
@@ -104,7 +104,7 @@ async fn acknowledged_abort_is_announced_after_a_crash() {
     let mut fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
     fleet.server.variables.push(timers_divided_by(3));
     fleet.server.restart();
-    let web = Web::start(&fleet, 1, "1s", "--soak 10m").await;
+    let web = Web::start(&fleet, 1, SHORT_TIMEOUT, "--soak 10m").await;
     web.push("good 2", "", 0);
 
     (0..100).for_each(|_| receiver.refuse(StatusCode::SERVICE_UNAVAILABLE));
@@ -163,7 +163,7 @@ mod slow {
         let mut fleet = Fleet::cluster(0, &["--notify", &silent_url, "--notify", &receiver.url]);
         fleet.server.variables.push(short_timers());
         fleet.server.restart();
-        let web = Web::start(&fleet, 1, "1s", "--soak 0").await;
+        let web = Web::start(&fleet, 1, SHORT_TIMEOUT, "--soak 0").await;
         let text = async |path| fleet.get_response(path).await.text().await.unwrap();
 
         receiver.refuse(StatusCode::TOO_MANY_REQUESTS);
@@ -195,7 +195,7 @@ mod slow {
     async fn bad_release_sends_one_message_and_takes_one_line_of_the_header() {
         let receiver = Receiver::start().await;
         let fleet = Fleet::cluster(0, &["--notify", &receiver.url]);
-        let web = Web::start(&fleet, 2, "1s", "--soak 0").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 0").await;
         web.push("bad", " --wait 1m", 1);
         let url = receiver.expect(&[Aborted]).await.url;
         assert_eq!(url, format!("{}/ui/#releases/alice/site", fleet.url));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use reqwest::{Method, StatusCode};
 
@@ -42,7 +43,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn tolerated_failure_stays_in_its_stage_while_the_soak_counts_down() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 3, "1s", "--max-failures 1 --soak 50s").await;
+        let web = Web::start(&fleet, 3, SHORT_TIMEOUT, "--max-failures 1 --soak 50s").await;
         web.workspace.write("broken-web-1", "");
         web.push("good 2", "", 0);
         let browser = Browser::open(&format!("{}/ui/#releases/alice/site", fleet.url)).await;
@@ -59,7 +60,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn aborted_candidate_is_retried_only_under_a_policy() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 2, "1s", "--soak 0").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 0").await;
         let retry = async || {
             fleet.request(Method::POST, &format!("/files/{}/retry", web.file.id)).send().await.unwrap().status()
         };

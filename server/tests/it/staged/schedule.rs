@@ -7,6 +7,7 @@ use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_testbed::client::Outcome;
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::Polling;
 use serde_json::Value;
@@ -16,7 +17,6 @@ use shared::wire::rest::FileOut;
 
 use crate::staged::Web;
 
-const TIMEOUT: &str = "2s";
 const POLICIES: [&str; 3] = ["--stages 1,pause --soak 200ms", "--stages 1 --soak 200ms", "--clear"];
 const MACHINE_FAULTS: [Fault; 3] = [Fault::Stop, Fault::Kill, Fault::Freeze];
 
@@ -95,7 +95,7 @@ impl Schedule {
                 self.fleet.server.kill();
                 self.fleet.server.restart();
             }
-            Operation::AddMachine => self.web.add_machine(&self.fleet, TIMEOUT).await,
+            Operation::AddMachine => self.web.add_machine(&self.fleet, SHORT_TIMEOUT).await,
             Operation::Settle => self.settle().await,
         }
     }
@@ -230,7 +230,7 @@ impl Schedule {
 pub(crate) async fn random_operations_break_no_promise(fleet: Fleet) {
     let seed = std::env::var("GRAPEVINE_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("replay with GRAPEVINE_SEED={seed}");
-    let web = Web::start_sharing(&fleet, 3, TIMEOUT, "", &["data"]).await;
+    let web = Web::start_sharing(&fleet, 3, SHORT_TIMEOUT, "", &["data"]).await;
     let pages = HashMap::from([(web.file.content_hash.clone(), "good".to_owned())]);
     let rng = Rng::from_seed(seed);
     let mut schedule = Schedule { web, fleet, rng, pages, bad_candidates: Vec::new(), data: Vec::new(), fault: None };

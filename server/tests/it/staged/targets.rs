@@ -4,6 +4,7 @@ use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::policy::Limit;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 
 use crate::staged::Web;
@@ -16,7 +17,7 @@ impl Web {
 }
 
 pub(crate) async fn broken_machine_counts_until_it_is_held_or_forgotten(fleet: Fleet) {
-    let mut web = Web::start(&fleet, 2, "1s", "").await;
+    let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
     web.workspace.write("broken-web-2", "");
     web.push("two", " --wait 1m", 1);
     web.push("three", " --wait 1m", 1);
@@ -75,7 +76,7 @@ mod slow {
     #[tokio::test]
     async fn promote_needs_a_version_after_a_failure_and_during_a_rollout() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 1, "1s", "").await;
+        let web = Web::start(&fleet, 1, SHORT_TIMEOUT, "").await;
         web.push("bad", " --wait 1m", 1);
         web.workspace
             .refuses("promote site prod", "site v2 failed on 1 machine; to promote it anyway, pass --version 2");

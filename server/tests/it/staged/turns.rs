@@ -7,6 +7,7 @@ use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::client::Workspace;
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
@@ -38,7 +39,7 @@ impl Web {
     /// Gives a machine `drain` and `undrain`, which write to the same log as its reloads.
     async fn add_drain(&mut self, fleet: &Fleet) {
         self.drains = true;
-        self.add_machine(fleet, "2s").await;
+        self.add_machine(fleet, SHORT_TIMEOUT).await;
         self.workspace.run("status site --wait 1m");
         assert_eq!(self.take_reloads(), ["web-1 drain good", "web-1 good", "web-1 undrain good"]);
     }
@@ -63,7 +64,7 @@ pub(crate) async fn other_host_keeps_the_turns(first: &mut Fleet, second: &Fleet
 #[tokio::test]
 async fn machine_that_was_killed_while_drained_is_undrained() {
     let fleet = Fleet::cluster(0, &[]);
-    let mut web = Web::start(&fleet, 0, "2s", "").await;
+    let mut web = Web::start(&fleet, 0, SHORT_TIMEOUT, "").await;
     web.add_drain(&fleet).await;
     web.workspace.run("policy site --soak 0");
     web.workspace.write("hold-drain", "");
@@ -117,7 +118,7 @@ mod slow {
     #[tokio::test]
     async fn reverting_stops_if_the_restored_release_is_unhealthy() {
         let mut fleet = Fleet::cluster(0, &[]);
-        let web = Web::start_with_short_timers(&fleet, 3, "1s", "--stages 100%,pause --soak 0").await;
+        let web = Web::start_with_short_timers(&fleet, 3, SHORT_TIMEOUT, "--stages 100%,pause --soak 0").await;
         web.push("schema", "", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.write("migrated", "");
@@ -138,7 +139,7 @@ mod slow {
     #[tokio::test]
     async fn rollback_stops_if_its_version_fails_and_a_staged_fix_still_rolls_out() {
         let mut fleet = Fleet::cluster(0, &[]);
-        let mut web = Web::start(&fleet, 3, "1s", "--soak 0").await;
+        let mut web = Web::start(&fleet, 3, SHORT_TIMEOUT, "--soak 0").await;
         web.push("schema", " --wait 1m", 0);
         web.take_reloads();
         web.workspace.write("migrated", "");
@@ -165,7 +166,7 @@ mod slow {
     #[tokio::test]
     async fn trial_of_a_fix_does_not_let_other_machines_revert() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 2, "1s", "--stages 100%,pause --soak 0").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--stages 100%,pause --soak 0").await;
         web.push("schema", "", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.write("migrated", "");
@@ -191,7 +192,7 @@ mod slow {
     async fn drain_and_undrain_surround_every_swap() {
         for policy in ["--soak 0", ""] {
             let fleet = Fleet::cluster(0, &[]);
-            let mut web = Web::start(&fleet, 0, "2s", "").await;
+            let mut web = Web::start(&fleet, 0, SHORT_TIMEOUT, "").await;
             web.add_drain(&fleet).await;
             web.workspace.run(&format!("policy site {}", if policy.is_empty() { "--clear" } else { policy }));
             web.push("new", " --wait 1m", 0);
@@ -214,7 +215,7 @@ mod slow {
     #[tokio::test]
     async fn healthy_machine_is_undrained_although_every_reload_fails() {
         let fleet = Fleet::cluster(0, &[]);
-        let mut web = Web::start(&fleet, 0, "2s", "").await;
+        let mut web = Web::start(&fleet, 0, SHORT_TIMEOUT, "").await;
         web.add_drain(&fleet).await;
         web.workspace.write("refuse-reload", "");
         web.push("new", " --wait 1m", 1);
@@ -224,7 +225,7 @@ mod slow {
     #[tokio::test]
     async fn failed_drain_does_not_keep_a_fix_from_an_unhealthy_machine() {
         let fleet = Fleet::cluster(0, &[]);
-        let mut web = Web::start_with_short_timers(&fleet, 0, "2s", "").await;
+        let mut web = Web::start_with_short_timers(&fleet, 0, SHORT_TIMEOUT, "").await;
         web.add_drain(&fleet).await;
         web.workspace.write("migrated", "");
         web.workspace.write("refuse-drain", "refused");

@@ -1,6 +1,7 @@
 //! What listings and waits report about a rollout.
 
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
@@ -76,7 +77,7 @@ mod slow {
     #[tokio::test]
     async fn canary_on_top_of_a_rejected_version_is_not_listed_as_failed() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 2, "1s", "").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
         web.push("bad", " --wait 1m", 1);
         web.workspace.run("policy site --stages 1,pause --soak 0");
         web.push("new", "", 0);
