@@ -66,6 +66,8 @@ pub(crate) struct Machine {
     pub(crate) was_online: bool,
     pub(crate) in_census: bool,
     pub(crate) last_seen_ms: Option<u64>,
+    /// When this host last knew the machine's whole state. A connection that ends early advances only `last_seen_ms`.
+    pub(crate) reported_ms: Option<u64>,
     pub(crate) connection: Option<Connected>,
     pub(crate) files: FileStates,
     /// The versions of each deployed file that the machine runs.
@@ -188,6 +190,7 @@ impl Machine {
             was_online: false,
             in_census: false,
             last_seen_ms: None,
+            reported_ms: None,
             connection: None,
             files: FileStates::default(),
             live: BTreeMap::new(),
@@ -213,6 +216,7 @@ impl Machine {
         files.errors = stored.errors;
         let state = if stored.stopped { MachineState::Stopped } else { MachineState::Offline };
         let mut machine = Self { source, member, labels, abilities, state, last_seen_ms, files, ..Self::unreported() };
+        machine.reported_ms = stored.reported_ms.or(last_seen_ms).filter(|at_ms| *at_ms > 0);
         machine.unrecovered.extend(stored.unrecovered);
         machine.set_info(MachineInfo { neighbours: Vec::new(), conditions: Vec::new(), ..info });
         machine.restore_records(stored.deployments);
@@ -229,6 +233,7 @@ impl Machine {
             member: self.member,
             stopped: self.state == MachineState::Stopped,
             last_seen_ms: self.last_seen_ms,
+            reported_ms: Some(self.reported_ms.unwrap_or(0)),
             timings: timings.map(|(position, timing)| (*position, *timing)).collect(),
             errors: self.files.errors.clone(),
             labels: self.labels.clone(),
@@ -379,6 +384,15 @@ impl Machine {
 
     pub(crate) fn is_online(&self) -> bool {
         self.state == MachineState::Online
+    }
+
+    /// Advances `reported_ms` if the connection has carried the machine's files and live releases. The oldest peers state
+    /// no abilities, and may never send the latter.
+    pub(crate) fn note_report(&mut self, now_ms: u64) {
+        let is_synchronised = self.connection.as_ref().is_some_and(|open| open.syncing.is_none());
+        if is_synchronised && (self.reports_details() || self.abilities.is_none()) {
+            self.reported_ms = Some(now_ms);
+        }
     }
 
     pub(crate) fn reports_details(&self) -> bool {

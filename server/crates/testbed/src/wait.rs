@@ -1,5 +1,6 @@
 //! Waits for conditions. The limits only detect hangs, so they are generous enough for a busy machine.
 
+use std::fmt::Debug;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -39,6 +40,19 @@ pub async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
     tokio::time::timeout(TIMEOUT, wait)
         .await
         .unwrap_or_else(|_elapsed| panic!("timed out after {TIMEOUT:?} waiting until {what}"));
+}
+
+/// Like [`eventually`], but a failure shows the last value.
+pub async fn eventually_eq<T: PartialEq + Debug>(observe: impl Fn() -> T, expected: T) {
+    let polling = Polling::start();
+    loop {
+        let found = observe();
+        if found == expected {
+            return;
+        }
+        assert!(polling.has_time(), "timed out after {TIMEOUT:?} waiting for {expected:?}; last value: {found:?}");
+        polling.pause().await;
+    }
 }
 
 pub async fn wait_for_content(path: &Path, content: impl AsRef<[u8]>) {

@@ -8,7 +8,7 @@ use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
-use grapevine_testbed::wait::eventually;
+use grapevine_testbed::wait::{eventually, eventually_eq};
 use reqwest::StatusCode;
 use shared::wire::fleet::MachineState;
 
@@ -49,10 +49,13 @@ pub(crate) async fn live_versions_outlast_retention_and_restarts(writer: &mut Fl
     let retained = || {
         history().iter().filter(|old| !old.file.pruned).map(|old| (old.file.version, old.running)).collect::<Vec<_>>()
     };
-    assert_eq!(retained(), [(20, 0), (19, 0), (2, 1), (1, 1)]);
-    let outcomes = [0, 18, 19]
-        .map(|index| history()[index].outcome.map(|Outcome { live, failed, offline }| [live, failed, offline]));
-    assert_eq!(outcomes, [[0, 1, 1], [1, 0, 1], [2, 0, 0]].map(Some));
+    let outcomes = || {
+        let history = history();
+        [0, 18, 19].map(|index| history[index].outcome.map(|Outcome { live, failed, offline }| [live, failed, offline]))
+    };
+    // `spare` may have died before it reported to the second host, which then learns of it from the first.
+    eventually_eq(retained, vec![(20, 0), (19, 0), (2, 1), (1, 1)]).await;
+    eventually_eq(outcomes, [[0, 1, 1], [1, 0, 1], [2, 0, 0]].map(Some)).await;
 
     push("good 21", " --wait 1m --min 1");
     assert_eq!(reading.run("rollback site"), "site v22: published the content of v2\n");
@@ -60,7 +63,7 @@ pub(crate) async fn live_versions_outlast_retention_and_restarts(writer: &mut Fl
 
     workspace.run("machines forget spare");
     push("good 23", " --wait 1m");
-    assert!(retained().iter().all(|(version, _)| *version > 20), "{:?}", retained());
+    eventually_eq(|| retained().into_iter().find(|(version, _)| *version <= 20), None).await;
 }
 
 mod slow {

@@ -21,6 +21,9 @@ pub struct StoredMachine {
     /// Whether the machine shut down gracefully.
     pub stopped: bool,
     pub last_seen_ms: Option<u64>,
+    /// When it last reported its whole state, or 0 if it never has. Releases up to 0.6.0 store only `last_seen_ms`.
+    #[serde(default)]
+    pub reported_ms: Option<u64>,
     /// Timings of recent versions, by catalogue position.
     pub timings: BTreeMap<u32, Timing>,
     /// Failure reasons, by catalogue position.

@@ -1,5 +1,6 @@
 //! Exchanges the last reports of offline machines with the other hosts, which may have missed them.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -22,16 +23,16 @@ const MAX_FILES: usize = 1000;
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
 
 impl Roster {
-    /// Returns the permanent machines that are offline, each with its `last_seen_ms` if its reports should be shared.
+    /// Returns the permanent machines that are offline, each with its `reported_ms` if its reports should be shared.
     pub(crate) fn absentees(&self) -> Vec<(PeerId, Option<u64>)> {
         let is_absent = |(_, machine): &(&PeerId, &Machine)| {
             machine.source == MachineSource::Remote && !machine.is_online() && !machine.is_ephemeral()
         };
-        let last_seen = |machine: &Machine| {
+        let reported = |machine: &Machine| {
             let wait = if machine.was_online { RECONNECT_TIME } else { CONNECT_GRACE };
-            machine.last_seen_ms.filter(|_| machine.state_since.elapsed() >= wait)
+            machine.reported_ms.filter(|_| machine.state_since.elapsed() >= wait)
         };
-        self.machines.iter().filter(is_absent).map(|(id, machine)| (*id, last_seen(machine))).collect()
+        self.machines.iter().filter(is_absent).map(|(id, machine)| (*id, reported(machine))).collect()
     }
 
     pub(crate) fn last_reports(&self, id: PeerId) -> Option<LastReports> {
@@ -58,7 +59,7 @@ impl Roster {
             versions.iter().map(|version| LiveRelease { file: file.clone(), version: *version })
         });
         Some(LastReports {
-            last_seen_ms: machine.last_seen_ms?,
+            last_seen_ms: machine.reported_ms?,
             stopped: machine.state == MachineState::Stopped,
             files: reports,
             live: live.collect(),
@@ -66,13 +67,20 @@ impl Roster {
         })
     }
 
-    /// Adopts the reports that another host received, if it saw the machine more recently. Returns `false` if some
-    /// concern versions that this host does not know yet, so that the caller should offer them again.
+    /// Adopts the reports that another host received, if they are more recent. Returns `false` if some concern versions
+    /// that this host does not know yet, so that the caller should offer them again.
+    ///
+    /// Only whole reports count as recent. Suppose that web-1 reports v1 to one host, greets the other and dies. The
+    /// second host has seen it last but knows nothing, and must not make both forget that web-1 runs v1.
     pub(crate) fn adopt_reports(&mut self, id: PeerId, reports: LastReports) -> bool {
         let Some(machine) = self.machines.get_mut(&id).filter(|machine| !machine.is_online()) else { return true };
-        if machine.last_seen_ms > Some(reports.last_seen_ms) {
+        if machine.reported_ms > Some(reports.last_seen_ms) {
             return true;
         }
+        // A later connection that ended early may have changed what this host knows of the same reports.
+        let was_seen_since = machine.last_seen_ms > Some(reports.last_seen_ms);
+        let is_outdated = was_seen_since && machine.reported_ms == Some(reports.last_seen_ms);
+
         let mut is_complete = true;
         for report in reports.files {
             if self.index.position(&report.file, report.revision).is_none() {
@@ -81,17 +89,24 @@ impl Roster {
             }
             // The hosts' clocks may differ, so an older version never replaces a newer one.
             let newest = machine.files.history(&report.file, self.index.slots(&report.file)).next();
-            if newest.is_none_or(|(newest, _)| newest.version <= report.revision.version) {
+            let order = newest.map_or(Ordering::Less, |(newest, _)| newest.version.cmp(&report.revision.version));
+            if order.is_lt() || (order.is_eq() && !is_outdated) {
                 machine.files.set(&self.index, report, clock::now_ms());
             }
         }
-        machine.restore_records(reports.deployments);
-        machine.live.clear();
-        for LiveRelease { file, version } in reports.live {
-            machine.live.entry(file).or_default().insert(version);
+
+        if !is_outdated {
+            machine.restore_records(reports.deployments);
+            machine.live.clear();
+            for LiveRelease { file, version } in reports.live {
+                machine.live.entry(file).or_default().insert(version);
+            }
         }
-        machine.last_seen_ms = Some(reports.last_seen_ms);
-        machine.state = if reports.stopped { MachineState::Stopped } else { MachineState::Offline };
+        machine.reported_ms = Some(reports.last_seen_ms);
+        if !was_seen_since {
+            machine.last_seen_ms = Some(reports.last_seen_ms);
+            machine.state = if reports.stopped { MachineState::Stopped } else { MachineState::Offline };
+        }
         self.files_changed = true;
         self.touch(id);
         is_complete

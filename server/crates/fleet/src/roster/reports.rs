@@ -151,7 +151,10 @@ impl Roster {
                     return Ok(Some(machine.files.begin_sync(&self.index)));
                 }
             }
-            ToServer::Goodbye => self.disconnect(ticket, MachineState::Stopped),
+            ToServer::Goodbye => {
+                machine.note_report(now_ms);
+                self.disconnect(ticket, MachineState::Stopped);
+            }
             ToServer::Details(details) => {
                 open.has_details = true;
                 self.set_details(peer, details);
@@ -168,6 +171,9 @@ impl Roster {
                 machine.abilities = Some(abilities);
                 self.mark_changed(peer);
             }
+        }
+        if let Some(machine) = self.machines.get_mut(&peer) {
+            machine.note_report(now_ms);
         }
         if may_concern_records {
             self.convert_records(peer);

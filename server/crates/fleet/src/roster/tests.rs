@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::delivery::DeliveryMachine;
+use grapevine_control::wire::deploy_status::{Details, LiveRelease};
 use grapevine_control::wire::roster::SharedRoster;
 use grapevine_control::wire::status_message::ToServer;
 use grapevine_net::pki::member_registry::EnrolledPeer;
@@ -397,6 +398,34 @@ fn other_hosts_learn_of_a_machine_that_reported_only_between_two_exchanges() {
     assert!(second.merge(&shared).is_empty() && first.merge(&shared).is_empty());
     let machine = &second.machines()[&PEER];
     assert_eq!((machine.source, machine.info.name.as_str()), (MachineSource::Remote, "web"));
+}
+
+#[test]
+fn host_that_a_dying_machine_has_only_greeted_adopts_the_reports_of_another() {
+    let [mut first, mut second] = [(); 2].map(|()| roster(Loaded::default()));
+    let file = update(1, 1).file.clone();
+    let live = vec![LiveRelease { file: file.clone(), version: Version(1) }];
+    let (ticket, _) = join(&mut first, Vec::new());
+    first.report(ticket, ToServer::Details(Details { live, disks: Vec::new(), zone: None })).unwrap();
+    first.disconnect(ticket, MachineState::Stopped);
+    let mut reports = first.last_reports(PEER).unwrap();
+    reports.last_seen_ms -= 1000;
+
+    let (ticket, digests) = connect(&mut second, hello(PEER, "web", 1)).unwrap();
+    second.report(ticket, ToServer::Abilities(Abilities::own(false))).unwrap();
+    synchronise(&mut second, ticket, &digests, Vec::new());
+    second.disconnect(ticket, MachineState::Offline);
+    assert_eq!(second.last_reports(PEER), None);
+    assert_eq!(Machine::restore(second.machines()[&PEER].stored(), FileStates::default()).reported_ms, None);
+
+    second.adopt_reports(PEER, reports.clone());
+    assert_eq!(second.running(&file), [(Version(1), 1)].into());
+    assert_eq!(second.machines()[&PEER].state, MachineState::Offline, "it has crashed since it was stopped");
+
+    // Reading the same reports again does not undo what such a connection has said.
+    second.entry(PEER).live.insert(file.clone(), [Version(2)].into());
+    second.adopt_reports(PEER, reports);
+    assert_eq!(second.running(&file), [(Version(2), 1)].into());
 }
 
 #[test]
