@@ -47,6 +47,9 @@ async fn newcomer_follows_the_readme() {
 
     // Live is opened after the upload, first by its link and then by loading the page.
     readme.upload();
+    // An upload that the page hears of while it shows Live would replace the map with its ripple.
+    let trace = "document.querySelector(`[data-testid='file-way']`).textContent";
+    browser.wait_until(&format!("return /README.md v1.*after it was stored/s.test({trace})")).await;
     let [live] = controls(&readme, "Upload with curl.**");
     open_view(&browser, &live).await;
     for reloads in [false, true] {
