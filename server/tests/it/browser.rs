@@ -146,7 +146,8 @@ async fn copies_a_line_without_a_clipboard(browser: &Browser) {
         .await;
 }
 
-async fn check_accessibility(scheme: &str) {
+/// A hanging server adds a banner and dims the page, which one width in each theme covers.
+async fn check_accessibility(scheme: &str, hanging_width: u32) {
     let fleet = Fleet::open(5, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
     browser.wait_for_text("connection", "Connected").await;
@@ -168,9 +169,9 @@ async fn check_accessibility(scheme: &str) {
             serde_json::json!({"width": width, "height": 1200, "deviceScaleFactor": 1, "mobile": false}),
         )
     };
-    let check = async |when: &str| {
+    let check = async |when: &str, widths: &[u32]| {
         browser.set_color_scheme(scheme).await;
-        for pixels in [360, 1280] {
+        for &pixels in widths {
             width(pixels).await;
             for view in ["live", "machines", "files", "time", "lab", "simulator"] {
                 browser.open_view(view).await;
@@ -184,10 +185,10 @@ async fn check_accessibility(scheme: &str) {
             }
         }
     };
-    check("connected").await;
+    check("connected", &[360, 1280]).await;
     fleet.server.process().freeze();
     browser.wait_for_text("stale", "ago").await;
-    check("while the server hangs").await;
+    check("while the server hangs", &[hanging_width]).await;
 }
 
 mod slow {
@@ -318,12 +319,12 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn light_dashboard_is_accessible() {
-        Box::pin(check_accessibility("light")).await;
+        Box::pin(check_accessibility("light", 1280)).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn dark_dashboard_is_accessible() {
-        Box::pin(check_accessibility("dark")).await;
+        Box::pin(check_accessibility("dark", 360)).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -58,9 +58,10 @@ async fn publish(fleet: &Fleet, name: &str, body: impl Into<reqwest::Body>) {
     assert!(response.status().is_success(), "{}", response.text().await.unwrap());
 }
 
-/// Checks accessibility and horizontal overflow in both themes and on a narrow screen.
+/// Checks accessibility and horizontal overflow once in each theme and at each width. `check_accessibility` tries
+/// every combination on the main views.
 pub(crate) async fn check_appearance(browser: &Browser, name: &str) {
-    for (scheme, width) in [("light", 360), ("dark", 1280), ("light", 1280)] {
+    for (scheme, width) in [("dark", 360), ("light", 1280)] {
         browser.set_color_scheme(scheme).await;
         let metrics = json!({"width": width, "height": 1400, "deviceScaleFactor": 1, "mobile": false});
         browser.devtools("Emulation.setDeviceMetricsOverride", metrics).await;

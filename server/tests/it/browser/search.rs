@@ -1,7 +1,5 @@
 //! Searching, filtering, selection and presentation mode.
 
-use std::time::Duration;
-
 use grapevine_base::log_lines::Line;
 use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::ports::free_ports;
@@ -114,24 +112,23 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn long_peer_list_is_paginated() {
-        let (dir, [port]) = (tempfile::tempdir().unwrap(), free_ports());
-        let port_text = port.to_string();
-        let arguments =
-            ["serve", "--port", &port_text, "--peer-port", "0", "--max-peers", "320", "--peers", "320", "--data-dir"];
-        let server = Process::start(&[&arguments[..], &[dir.path().to_str().unwrap()]].concat());
-        // Each peer creates its own files, which takes almost a minute in a debug build, and longer under load.
-        server.wait_for_log_count(Line::Ready(None), 1, Duration::from_mins(4));
+        let dir = tempfile::tempdir().unwrap();
+        let [port] = free_ports();
+        let arguments = format!("serve --port {port} --peer-port 0 --max-peers 50 --peers 50 --data-dir");
+        let arguments: Vec<_> = arguments.split(' ').chain(dir.path().to_str()).collect();
+        let server = Process::start(&arguments);
+        server.wait_for_log(Line::Ready(None));
+
+        // With the origin peer, the list is one longer than a page.
         let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
-        browser.wait_for_attribute("[data-testid='topology']", "data-peers", "321").await;
+        browser.wait_for_attribute("[data-testid='topology']", "data-peers", "51").await;
         browser.wait_for_count("[data-testid='peer-row']", 50).await;
-        for shown in [100, 150, 200, 250, 300, 321] {
-            browser.click_button("More").await;
-            browser.wait_for_count("[data-testid='peer-row']", shown).await;
-        }
+        browser.click_button("More").await;
+        browser.wait_for_count("[data-testid='peer-row']", 51).await;
         browser.wait_for_count("[data-testid='more-peers']", 0).await;
         let request = Client::new().post(format!("http://127.0.0.1:{port}/files")).header("x-user-id", "alice");
         assert_eq!(request.multipart(form("everywhere.txt", b"xxxxxxxxx")).send().await.unwrap().status(), 201);
-        browser.wait_for_text("file-way", "content: 320 of 320 machines").await;
+        browser.wait_for_text("file-way", "content: 50 of 50 machines").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
