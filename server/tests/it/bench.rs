@@ -40,6 +40,13 @@ fn only_loopback() -> bool {
 }
 
 #[test]
+fn gossip_bench_delivers_single_updates() {
+    let figures = bench_results("--phases alone");
+    assert_eq!([&figures["baseline"]["lost"], &figures["grapevine"]["lost"]], [0, 0], "{figures:#}");
+    assert!(figures["ratio"]["last_delivery_p50"].as_f64().unwrap() > 0.0, "{figures:#}");
+}
+
+#[test]
 fn partition_requires_a_private_network_namespace() {
     if only_loopback() {
         missing("a network interface besides loopback");

@@ -36,6 +36,24 @@ async fn fill(host: &Fleet, large: &[u8]) -> [FileOut; 2] {
     [file, host.upload("large", large).await]
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn migrated_server_serves_its_versions_from_shared_storage() {
+    let storage = Storage::new();
+    let mut host = Fleet::cluster(0, &[]);
+    let file = host.replace(&host.upload("notes", b"one").await, b"two").await;
+    host.server.stop();
+
+    let done = run(&["migrate", "--data-dir", host.server.dir().to_str().unwrap()], &storage.variables());
+    assert_eq!(done.status, Some(0), "{done:?}");
+    assert_eq!([storage.count("versions"), storage.bucket.blobs().len()], [2, 2]);
+
+    fs::remove_dir_all(host.server.dir().join("contents")).unwrap();
+    host.server.variables = storage.variables();
+    host.server.restart();
+    assert_eq!(host.download(&file.id).await, b"two");
+    assert_eq!(host.download(&format!("{}?version=1", file.id)).await, b"one");
+}
+
 mod slow {
     use super::*;
 
