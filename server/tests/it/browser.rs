@@ -58,7 +58,7 @@ async fn keep_finished_uploads(browser: &Browser) {
 async fn upload_propagates_while_peers_join_and_leave() {
     let mut fleet = Fleet::open(5, &[]);
     let browser = Browser::open_animated(&format!("{}/", fleet.url)).await;
-    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_until_current().await;
     browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
     // The graph also shows the origin peer.
     browser.wait_for_attribute("[data-testid='topology']", "data-peers", "6").await;
@@ -150,7 +150,7 @@ async fn copies_a_line_without_a_clipboard(browser: &Browser) {
 async fn check_accessibility(scheme: &str, hanging_width: u32) {
     let fleet = Fleet::open(5, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_until_current().await;
     let (song, _) = file("song", b"la la");
     browser.select_file("[data-testid='upload-input']", song.path()).await;
     browser.wait_for_text("file-way", "after it was stored").await;
@@ -200,7 +200,7 @@ mod slow {
         // Unknown paths under `/ui/` lead to the dashboard.
         let browser = Browser::open(&format!("{}/ui/a/b", fleet.url)).await;
         keep_finished_uploads(&browser).await;
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         let (one, name) = file("one", b"one");
         browser.select_file("[data-testid='upload-input']", one.path()).await;
         browser.wait_in_files_view("file-row", &name).await;
@@ -279,7 +279,7 @@ mod slow {
         let mut fleet = Fleet::open(5, &[]);
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
         keep_finished_uploads(&browser).await;
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         browser.wait_for_text("age", "updated").await;
         let (song, name) = file("song", b"la la");
         browser.select_file("[data-testid='upload-input']", song.path()).await;
@@ -297,7 +297,7 @@ mod slow {
         browser.click("[data-testid='peer-kill']").await;
         browser.wait_for_text("notice", "The request was not sent").await;
         fleet.server.process().thaw();
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         browser.wait_for_count("[data-testid='stale']", 0).await;
         browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
 
@@ -306,7 +306,7 @@ mod slow {
         browser.wait_for_text("stale", "ago").await;
         browser.open_view("time").await;
         fleet.server.restart();
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         browser.wait_for_text("event-row", "started").await;
         browser.open_view("live").await;
         browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;

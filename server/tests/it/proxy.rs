@@ -217,7 +217,7 @@ mod slow {
         let front = ProxiedServer::start().await;
         let site = front.stripping_site.replace(NAME, "127.0.0.1");
         let browser = Browser::open(&format!("http://{site}/grapevine/")).await;
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 1).await;
 
         let (sent, saved) = (front.dir.path().join("song.txt"), front.dir.path().join("saved"));

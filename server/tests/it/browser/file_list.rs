@@ -219,7 +219,7 @@ mod slow {
         let token = create_token(fleet.server.dir(), &alice, true, None).unwrap();
         let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
         browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         wait_for_visible(&browser, ".upload-button", "", 0).await;
         browser.open_view("files").await;
         browser.click("[data-testid='file-row'] [popovertarget]").await;

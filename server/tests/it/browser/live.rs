@@ -55,7 +55,7 @@ mod slow {
         let fleet = Fleet::open(0, &[]);
         let mut peers = fleet.peers(1).await;
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         let (first, _) = crate::browser::file("first", b"one");
         browser.select_file("[data-testid='upload-input']", first.path()).await;
         browser.wait_for_text("upload-totals", "1 complete").await;

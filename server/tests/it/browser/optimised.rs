@@ -42,7 +42,7 @@ async fn first_load_fits_size_budget() {
 async fn every_view_loads_on_demand() {
     let fleet = Fleet::open(2, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_until_current().await;
     let fetched = async |module: &str| {
         let count =
             format!("return performance.getEntriesByType('resource').filter(it => /{module}/.test(it.name)).length");
@@ -71,13 +71,13 @@ async fn every_view_loads_on_demand() {
 async fn module_that_failed_to_load_can_be_retried() {
     let mut fleet = Fleet::open(2, &[]);
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_until_current().await;
     fleet.server.kill();
     browser.wait_for_text("connection", "Disconnected").await;
     browser.open_view("time").await;
     browser.wait_for_text("not-fetched", "Failed to load this view").await;
     fleet.server.restart();
-    browser.wait_for_text("connection", "Connected").await;
+    browser.wait_until_current().await;
     browser.click_button("Try again").await;
     browser.wait_for_text("event-row", "started").await;
 }

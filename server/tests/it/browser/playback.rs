@@ -20,7 +20,7 @@ mod slow {
     async fn simulator_runs_offline_and_matches_native_digest() {
         let mut fleet = Fleet::open(5, &[]);
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-        browser.wait_for_text("connection", "Connected").await;
+        browser.wait_until_current().await;
         browser.open_view("simulator").await;
         browser.wait_for_text("now", "s").await;
 
