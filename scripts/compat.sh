@@ -9,6 +9,7 @@
 #   GRAPEVINE_COMPAT_BINARY_0_3_0  use this binary instead of building release 0.3.0
 #   GRAPEVINE_COMPAT_BINARY_0_4_0  use this binary instead of building release 0.4.0
 #   GRAPEVINE_COMPAT_BINARY_0_5_0  use this binary instead of building release 0.5.0
+#   GRAPEVINE_COMPAT_BINARY_0_6_0  use this binary instead of building release 0.6.0
 #   GRAPEVINE_COMPAT_NEW_BINARY    use this binary instead of building the working tree
 set -euo pipefail
 declare -A BINARIES=(
@@ -17,6 +18,7 @@ declare -A BINARIES=(
     [0.3.0]=${GRAPEVINE_COMPAT_BINARY_0_3_0:-}
     [0.4.0]=${GRAPEVINE_COMPAT_BINARY_0_4_0:-}
     [0.5.0]=${GRAPEVINE_COMPAT_BINARY_0_5_0:-}
+    [0.6.0]=${GRAPEVINE_COMPAT_BINARY_0_6_0:-}
     [new]=${GRAPEVINE_COMPAT_NEW_BINARY:-}
 )
 for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath "${BINARIES[$name]}")}; done
@@ -34,6 +36,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/rollouts.sh
 . scripts/compat/turns.sh
 . scripts/compat/services.sh
+. scripts/compat/slots.sh
 . scripts/compat/patches.sh
 . scripts/compat/confidential.sh
 . scripts/compat/zones.sh
@@ -96,12 +99,16 @@ run_scenarios() {
         patched_download new "$NEW" "$OLD"
         patched_download old "$OLD" "$NEW"
     fi
+    if has_slots; then
+        sets_restarts_and_drains new "$NEW" "$OLD"
+        sets_restarts_and_drains old "$OLD" "$NEW"
+    fi
     zoned_fleet
     serve_placed_file
     roll_back
 }
 
-if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0; fi
+if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0; fi
 provide curl jq rabbitmq-server || die "install curl, jq and RabbitMQ first"
 for RELEASE; do
     [ -n "${COMMITS[$RELEASE]:-}" ] || die "unknown release $RELEASE; choose from ${!COMMITS[*]}"

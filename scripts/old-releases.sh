@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Builds earlier releases from the repository's history. Source it after say.sh, in the repository's root.
 
-declare -A COMMITS=([0.1.0]=69d4f65 [0.2.0]=6dc944c [0.3.0]=bfbb146 [0.4.0]=a5ca5f4 [0.5.0]=6ca63b6)
+declare -A COMMITS=([0.1.0]=69d4f65 [0.2.0]=6dc944c [0.3.0]=bfbb146 [0.4.0]=a5ca5f4 [0.5.0]=6ca63b6 [0.6.0]=161d799)
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
 # release_binary RELEASE: prints the path of its binary, which is beside its source.

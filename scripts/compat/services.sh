@@ -106,7 +106,7 @@ mixed_service() {
     expect_push settings 0
     expect_service "$other" two two
     expect_reloads first first second second third third
-    if [ "$1" = old ]; then
+    if [ "$1" = old ] && ! has_slots; then
         grep -q 'the server is too old' push-code.log || die "push did not warn about the old server"
         grep -q 'the server is too old' client.log || die "status did not warn about the old server"
     fi

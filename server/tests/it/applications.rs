@@ -10,7 +10,7 @@ mod file_times;
 mod old_processes;
 mod port_drain;
 mod private_keys;
-mod shop;
+pub(crate) mod shop;
 mod units;
 mod url_checks;
 

@@ -11,6 +11,7 @@ mod output;
 mod postgres;
 mod rollouts;
 mod services;
+mod slots;
 mod snapshot;
 mod surface;
 mod turns;
@@ -29,7 +30,8 @@ const V0_2: Release = Release("0.2.0");
 const V0_3: Release = Release("0.3.0");
 const V0_4: Release = Release("0.4.0");
 const V0_5: Release = Release("0.5.0");
-const RELEASES: [Release; 5] = [V0_1, V0_2, V0_3, V0_4, V0_5];
+const V0_6: Release = Release("0.6.0");
+const RELEASES: [Release; 6] = [V0_1, V0_2, V0_3, V0_4, V0_5, V0_6];
 
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 

@@ -1,6 +1,7 @@
 //! One machine with the service `shop`, and a script in place of systemd.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use grapevine_testbed::client::Workspace;
@@ -36,12 +37,7 @@ impl Shop {
     /// Starts a machine whose service has `keys`, and makes the page `one` live.
     pub(super) async fn start(fleet: &Fleet, keys: &str) -> Self {
         let workspace = Workspace::new(fleet);
-        workspace.write("systemd/traceback", format!("Traceback (most recent call last):\n{CAUSE}\nShutting down\n"));
-        fs::create_dir(workspace.path("bin")).unwrap();
-        for name in ["bin/systemctl", "bin/journalctl"] {
-            write_script(workspace.path(name), include_str!("systemd.sh"));
-        }
-        write_script(workspace.path("bin/nft"), "#!/bin/sh\n");
+        install_stand_ins(&workspace.path(""));
         write_service(&workspace, keys);
 
         let path = ("PATH".to_owned(), workspace.path("bin").display().to_string());
@@ -87,6 +83,19 @@ impl Shop {
         self.workspace.write("systemd/changes", "");
         changes.lines().map(str::to_owned).collect()
     }
+}
+
+/// Creates the directories `bin`, for a peer's `PATH`, and `systemd`, which has the state of the units.
+pub(crate) fn install_stand_ins(dir: &Path) {
+    for name in ["bin", "systemd"] {
+        fs::create_dir(dir.join(name)).unwrap();
+    }
+    let traceback = format!("Traceback (most recent call last):\n{CAUSE}\nShutting down\n");
+    fs::write(dir.join("systemd/traceback"), traceback).unwrap();
+    for name in ["bin/systemctl", "bin/journalctl"] {
+        write_script(dir.join(name), include_str!("systemd.sh"));
+    }
+    write_script(dir.join("bin/nft"), "#!/bin/sh\n");
 }
 
 fn write_service(workspace: &Workspace, keys: &str) {

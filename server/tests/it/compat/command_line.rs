@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use super::snapshot::{Snapshot, Surface, add};
-use super::{RELEASES, V0_1, V0_5};
+use super::{RELEASES, V0_1, V0_5, V0_6};
 
 const DEPLOY_TABLE: &str = "[[peer.deploy]]";
 const SERVICE_TABLES: [&str; 3] = ["[[peer.service]]", "[peer.service.policy]", "[[peer.service.deploy]]"];
@@ -107,7 +107,7 @@ fn assignments<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
         let value = match key {
             "after" => "['ci/base']",
             "canary" | "hard-links" | "one-zone-at-a-time" => "true",
-            "check" | "drain" | "health" | "reload" | "stop" | "undrain" => "['sh', '-c', 'true']",
+            "check" | "drain" | "health" | "ready" | "reload" | "stop" | "undrain" => "['sh', '-c', 'true']",
             "labels" => "'role=web'",
             "max-failures" | "max-parallel" | "stages" => "'50%'",
             "owner" | "group" => "'root'",
@@ -116,6 +116,8 @@ fn assignments<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
             "removed" => "false",
             "shared" => "['uploads']",
             "soak" | "timeout" => "'2m'",
+            "unit" => "'shop'",
+            "unit-file" => "'shop.service'",
             _ => "'ci/site'",
         };
         lines.push(format!("{key} = {value}"));
@@ -145,8 +147,18 @@ fn service_keys_remain() {
 }
 
 #[test]
+fn unit_port_drain_and_url_keys_remain() {
+    let keys = assignments(Snapshot::of(V0_6, "toml.txt").items(SERVICE_TABLES[0]));
+    let health = "health = { url = 'https://127.0.0.1:1/', headers = { Host = 'shop.example' }, verify = false }";
+    let service = format!("[[peer.service]]\nname = 'shop'\ndeploy = 'ci/site=/srv/site'\n{keys}\n{health}");
+    assert_valid_fleet_configuration(&format!("{service}\ndrain = {{ port = 8080 }}"));
+    assert_valid_fleet_configuration(&format!("{service}\ndrain = {{ port = 8080, delay = true }}"));
+}
+
+#[test]
 fn deployment_keys_remain() {
-    let releases = RELEASES.into_iter().filter(|release| *release != V0_1);
+    // The first has no deployments, and the other added no key to them.
+    let releases = RELEASES.into_iter().filter(|release| ![V0_1, V0_6].contains(release));
     let snapshots: Vec<_> = releases.map(|release| Snapshot::of(release, "toml.txt")).collect();
     let mut keys: BTreeSet<_> = snapshots.iter().flat_map(|snapshot| snapshot.items(DEPLOY_TABLE)).collect();
     assert_valid_fleet_configuration(&deployment_tables(keys.clone()));

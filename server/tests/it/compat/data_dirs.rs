@@ -1,5 +1,5 @@
-//! Checks that the data directories and backups of each release open whole. [`super::rollouts`], [`super::turns`] and
-//! [`super::services`] run the servers of releases 0.3.0 to 0.5.0, which need their peers.
+//! Checks that the data directories and backups of each release open whole. [`super::rollouts`], [`super::turns`],
+//! [`super::services`] and [`super::slots`] run the servers of releases 0.3.0 to 0.6.0, which need their peers.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

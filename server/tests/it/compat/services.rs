@@ -41,7 +41,7 @@ const LINKS: [&str; 15] = [
     "srv/web-1/wiki/app",
     "srv/web-2/wiki/app",
 ];
-const NO_STEPS: [&str; 0] = [];
+pub(super) const NO_STEPS: [&str; 0] = [];
 
 struct Fleet {
     peers: Vec<Process>,
@@ -50,17 +50,17 @@ struct Fleet {
 }
 
 /// Returns the commands that a service has run on all machines, in order, as `MACHINE STEP`. `health` is not logged.
-fn steps(installation: &Installation, service: &str) -> Vec<String> {
+pub(super) fn steps(installation: &Installation, service: &str) -> Vec<String> {
     installation.hooks().iter().filter_map(|line| Some(line.strip_prefix(service)?.trim().to_owned())).collect()
 }
 
 /// Returns the steps with which `machines` change, one after the other.
-fn changes(machines: &[&str]) -> Vec<String> {
+pub(super) fn changes(machines: &[&str]) -> Vec<String> {
     machines.iter().flat_map(|machine| ["drain", "reload", "undrain"].map(|step| format!("{machine} {step}"))).collect()
 }
 
 /// Asserts that two machines have each changed once, in either order but not together.
-fn assert_took_turns(steps: &[String], [one, other]: [&str; 2]) {
+pub(super) fn assert_took_turns(steps: &[String], [one, other]: [&str; 2]) {
     let steps: Vec<_> = steps.iter().filter(|step| !step.ends_with("check")).cloned().collect();
     assert!(steps == changes(&[one, other]) || steps == changes(&[other, one]), "{steps:?}");
 }

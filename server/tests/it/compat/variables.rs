@@ -137,6 +137,8 @@ fn process_variables_take_effect() {
             "PGSSLCERT" | "PGSSLKEY" | "PGSSLROOTCERT" => {
                 database_error("?sslmode=require", variable, "absent.pem").contains("absent.pem")
             }
+            "PGPASSFILE" => database_error("", variable, "absent.pgpass").contains("absent.pgpass"),
+            "PGCHANNELBINDING" => database_error("", variable, "require").contains(variable),
             "PGSSLMODE" => database_error("", variable, "invalid").contains(variable),
             "NOTIFY_SOCKET" => notify_socket_is_read(),
             "NO_COLOR" => no_color_is_read(),
