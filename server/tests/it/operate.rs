@@ -52,24 +52,29 @@ impl Site {
         let workspace = Workspace::new(fleet);
         write_script(workspace.path("step"), STEP);
         let [port, backends @ ..] = free_ports::<4>();
+        // HAProxy allows a check only `inter` to connect, which with TLS includes the handshake. It would take a starved
+        // nginx for dead, and answer 503. The kernel completes a plain connection by itself.
+        let check_ports = free_ports::<3>();
         let mut haproxy = vec![format!(
-            "listen site\nbind 127.0.0.1:{port}\nmode http\nstats uri /stats\noption httpchk GET /up\nretries 0\n\
+            "listen site\nlog stdout format raw local0\noption httplog\noption dontlog-normal\noption log-health-checks\n\
+             bind 127.0.0.1:{port}\nmode http\nstats uri /stats\noption httpchk GET /up\nretries 0\n\
              option httpclose\ntimeout check 30s\ntimeout connect 30s\ntimeout client 30s\ntimeout server 30s\n\
-             default-server ssl verify none check inter 500ms fall 2 rise 1\n"
+             default-server ssl verify none check no-check-ssl inter 500ms fall 2 rise 1\n"
         )];
 
         let mut peers = Vec::new();
-        for (name, own) in MACHINES.iter().zip(backends) {
+        for ((name, own), check_port) in MACHINES.iter().zip(backends).zip(check_ports) {
             let dir = workspace.path(name).display().to_string();
             let folders =
                 ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|it| format!("{it}_temp_path {it};")).concat();
             let nginx = format!(
                 "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {folders} server {{ \
                  listen 127.0.0.1:{own} ssl; ssl_certificate cert; ssl_certificate_key key; location / {{ return 200; }} \
+                 listen 127.0.0.1:{check_port}; \
                  location /up {{ if (-f {dir}/drained) {{ return 503; }} return 200; }} }} }}"
             );
             workspace.write(&format!("{name}/nginx.conf"), nginx);
-            haproxy.push(format!("server {name} 127.0.0.1:{own}\n"));
+            haproxy.push(format!("server {name} 127.0.0.1:{own} port {check_port}\n"));
 
             let command = |step| format!("{step} = {}\n", json!([workspace.path("step"), step, name, own, port]));
             let commands: String = steps.iter().map(command).collect();
@@ -213,7 +218,7 @@ async fn new_certificate_rollback_restart_and_reboots_lose_no_request() {
     is_over.store(true, Ordering::Relaxed);
     let (count, lost) = requests.join_all().await.remove(0);
     println!("lost {} of {count} requests", lost.len());
-    assert!(lost.is_empty() && count > 100, "of {count}: {lost:?}");
+    assert!(lost.is_empty() && count > 100, "of {count}: {lost:?}\n{}", site.workspace.read("haproxy.log"));
 }
 
 /// The hosts share a database. The one that took the set and the drain dies.
