@@ -257,6 +257,7 @@ mod slow {
         let theirs =
             fleet.request(Method::PUT, &format!("/files/{}", third.id)).header("if-match", "\"2\"").multipart(body);
         assert_eq!(theirs.send().await.unwrap().status(), 200);
+        browser.wait_for_text("file-way", "theirs.txt v3").await;
         browser.throttle_uploads(None).await;
         browser.click("[data-testid='upload-retry']").await;
         browser.wait_for_text("upload-progress", "uploaded v3").await;

@@ -139,6 +139,7 @@ mod slow {
         let mut saved = tempfile::Builder::new().suffix(".json").tempfile().unwrap();
         saved.write_all(&recording.bytes().await.unwrap()).unwrap();
         let fresh = Browser::open(&format!("{}/ui/#time", fleet.url)).await;
+        fresh.wait_until_current().await;
         fresh.find("[data-testid='recording']").await;
         fleet.server.kill();
         fresh.wait_for_text("stale", "ago").await;
