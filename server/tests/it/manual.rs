@@ -189,15 +189,6 @@ impl Readme {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
-    let readme = Readme::make_run();
-    readme.push();
-    readme.upload();
-    let _peers = readme.start_peers().await;
-    readme.run_lab();
-}
-
 #[test]
 fn monitoring_examples_run() {
     let (machine, [ops]) = (Machine::new(), free_ports());
@@ -447,5 +438,14 @@ mod slow {
         assert_eq!(machine.read("first.txt"), "first draft\n");
         assert_eq!(machine.read("latest.txt"), "second draft\n");
         assert_eq!(machine.run(r#"curl -s $API/files -H "$AUTH""#), "[]");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn readme_aborts_a_broken_release_and_leads_through_the_overlay() {
+        let readme = Readme::make_run();
+        readme.push();
+        readme.upload();
+        let _peers = readme.start_peers().await;
+        readme.run_lab();
     }
 }

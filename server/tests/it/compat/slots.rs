@@ -55,7 +55,8 @@ impl Fleet {
 
     async fn wait_for_status(&self, service: &str, text: &str) {
         let status = || self.installation.command().args(["status", "--service", service]).output().unwrap().stdout;
-        eventually(&format!("the status has {text:?}"), async || String::from_utf8_lossy(&status()).contains(text)).await;
+        eventually(&format!("the status has {text:?}"), async || String::from_utf8_lossy(&status()).contains(text))
+            .await;
     }
 
     fn push_page(&self, service: &str, page: &str) {
@@ -92,7 +93,11 @@ impl Fleet {
         self.push_page("api", "fixed");
         self.wait_for_service("api");
         let steps = self.steps("api");
-        assert!(steps.ends_with(&[["web-3 reload", "web-3 undrain"].map(String::from).into(), changes(&["web-1"])].concat()), "{steps:?}");
+        assert!(
+            steps
+                .ends_with(&[["web-3 reload", "web-3 undrain"].map(String::from).into(), changes(&["web-1"])].concat()),
+            "{steps:?}"
+        );
         self.assert_live(["web-1", "web-3"], "api/app/page", "fixed");
     }
 
