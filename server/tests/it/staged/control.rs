@@ -123,6 +123,9 @@ async fn every_upload_route_obeys_the_policy() {
 
     let _web = fleet.peer("web", &["--deploy", &format!("alice/app={}", workspace.path("live").display())]);
     workspace.run("status app --wait 1m");
+    // A machine reports its files before it offers to take part in rollouts.
+    let can_stage = async || fleet.post("/checks/app").await.status().is_success();
+    eventually("the machine can try a candidate", can_stage).await;
     let replace = |query: &str| {
         let request = fleet.request(Method::PUT, &format!("/files/{}{query}", file.id));
         request.header("If-Match", "\"1\"").multipart(form("app", b"three"))
