@@ -168,15 +168,28 @@ impl Browser {
 
     /// Clicks across the canvas until the JavaScript expression `chosen` is true. Node positions are not in the DOM.
     pub(crate) async fn click_canvas_until(&self, chosen: &str) {
-        self.wait_until(&format!(
+        let search = format!(
             "const canvas = document.querySelector('main > :not([hidden]) canvas'), box = canvas.getBoundingClientRect();
              for (let x = 0; x < box.width; x += 10) for (let y = 0; y < box.height; y += 10) {{
                  canvas.dispatchEvent(new MouseEvent('click', {{ clientX: box.x + x, clientY: box.y + y, bubbles: true }}));
                  await null;
                  if ({chosen}) return true;
              }}"
-        ))
-        .await;
+        );
+        self.blocking_the_page(self.wait_until(&search)).await;
+    }
+
+    /// Runs a script that can block the page for seconds on a busy machine. The dashboard then drops its backlog, and
+    /// refuses actions until it has a new snapshot, so this waits for that too.
+    async fn blocking_the_page<T>(&self, script: impl Future<Output = T>) -> T {
+        let is_current = "return !document.querySelector(`[data-testid='page'].old`)";
+        let was_current = self.eval(is_current).await == Ok(json!(true));
+        let result = script.await;
+        if was_current {
+            // The pause lets the overdue timer that marks the page run first.
+            self.wait_until(&format!("await new Promise(resume => setTimeout(resume, 50)); {is_current}")).await;
+        }
+        result
     }
 
     /// Selects a file in the matching file input.
@@ -236,7 +249,7 @@ impl Browser {
         let run = "const result = await axe.run(document, { resultTypes: ['violations'] });
             return result.violations.flatMap(fault => fault.nodes.map(node =>
                 `${fault.id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));";
-        let faults = self.eval(run).await.unwrap();
+        let faults = self.blocking_the_page(self.eval(run)).await.unwrap();
         serde_json::from_value(faults).unwrap()
     }
 
