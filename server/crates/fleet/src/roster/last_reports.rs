@@ -30,7 +30,7 @@ impl Roster {
         };
         let reported = |machine: &Machine| {
             let wait = if machine.was_online { RECONNECT_TIME } else { CONNECT_GRACE };
-            machine.reported_ms.filter(|_| machine.state_since.elapsed() >= wait)
+            if machine.state_since.elapsed() >= wait { machine.reported_ms } else { None }
         };
         self.machines.iter().filter(is_absent).map(|(id, machine)| (*id, reported(machine))).collect()
     }
