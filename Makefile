@@ -52,7 +52,7 @@ check: lint ## lint, then run the API guard and the library tests, which need no
 test: ## unpack the test servers and Chromium if missing, and run all but the slow tests, or any by name: make test ARGS=deployments::
 	@scripts/test.sh $(ARGS)
 
-test-slow: ## run the tests that make test leaves out (ARGS works as for make test)
+test-slow: ## run the tests that make test leaves out (with ARGS, the same as make test)
 	@scripts/test.sh $(or $(ARGS),--slow)
 
 release-check: ## check what a release needs besides the tests, or some parts: make release-check PARTS="macos compat"

@@ -67,6 +67,7 @@ for name in app-{1..6}; do
 name = "ci/web/nginx"
 path = "$work/$name-live/current"
 check = ["sh", "-c", "if grep -q http4 site.conf; then echo unknown directive http4 >&2; exit 1; fi"]
+health = ["test", "-s", "site.conf"]
 EOF
     "$binary" peer --config "$work/$name.toml" --port 0 --peer "127.0.0.1:$((port + 1))" --machine-name "$name" \
         --data-dir "$work/$name" >"$work/$name.log" 2>&1 &

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs nextest with these arguments, shows its progress, and ends with the skipped tests and the totals.
+# Runs nextest with these arguments, shows its progress, and ends with the skipped tests and the totals. Each filter before
+# the first option must match a test.
 #
 # Rust's test harness cannot skip a test that has started. A test that lacks a prerequisite therefore records it and fails,
 # and test-or-skip.sh hides that failure from nextest. This script then counts the test as skipped. In CI it stays a failure.
@@ -33,11 +34,13 @@ scaled_config() {
     done <.config/nextest.toml
 }
 
-# Turns the lines of passed tests into progress, and withholds the summary, which counts skipped tests as passed.
+# Turns the lines of passed tests into progress, and withholds nextest's counts. Those include skipped tests among the passed
+# ones, and call a test skipped if a filter has left it out.
 follow() {
     local line
     local passed='^ +(PASS|LEAK) \[[ 0-9.s]+\] \( *([0-9]+)/([0-9]+)\)'
     local summary='^ +Summary \[[ 0-9.s]+\] ([0-9]+)(/([0-9]+))? tests? run: ([0-9]+) passed'
+    local noise='^(────|info: using target runner| +Nextest run ID| +Starting [0-9]+ test|\(hint: use .--no-tests)'
     # After Ctrl+C, nextest still has to stop the tests and report.
     trap '' INT
     while IFS= read -r line; do
@@ -45,7 +48,7 @@ follow() {
             echo "${BASH_REMATCH[2]} of ${BASH_REMATCH[3]}" >"$GRAPEVINE_STAGES/tests"
         elif [[ $line =~ $summary ]]; then
             echo "${BASH_REMATCH[3]:-${BASH_REMATCH[1]}} ${BASH_REMATCH[1]} ${BASH_REMATCH[4]}" >"$work/totals"
-        else
+        elif ! [[ $line =~ $noise ]]; then
             printf '%s%s\n' "$CLEAR" "$line"
         fi
     done
@@ -69,6 +72,21 @@ remember_skipped() {
         sort -u -o "$SKIPPED" - "$TEST_SKIPPED"
 }
 
+correct_log() {
+    awk 'FILENAME == ARGV[1] { skipped[$NF]; next } $1 == "PASS" && $NF in skipped { sub("PASS", "SKIP") } $1 != "Summary"' \
+        "$TEST_SKIPPED" "$LOG" >"$work/log"
+    cat "$work/log" >"$LOG"
+}
+
+require_matches() {
+    local filter
+    for filter; do
+        [[ $filter != -* ]] || break
+        awk -v filter="$filter" '$1 ~ /^(PASS|LEAK|SKIP)$/ && index($NF, filter) { found = 1 } END { exit !found }' "$LOG" ||
+            die "no test's name contains '$filter'"
+    done
+}
+
 scaled_config >"$work/nextest.toml"
 options=(--color never --config-file "$work/nextest.toml")
 export TEST_SKIPPED=$work/skipped
@@ -82,16 +100,20 @@ status=0
 env -u ARGS -u MAKEFLAGS -u MAKELEVEL -u GRAPEVINE_STAGES -u TEST_UNBUILT PATH="$PATH:/usr/sbin:/sbin" \
     cargo-nextest nextest run "${options[@]}" "$@" 2>&1 | tee -i "$LOG" | follow || status=$?
 say "tests: finished in $SECONDS s"
+correct_log
 remember_skipped
 list_skipped
 [ -s "$work/totals" ] || exit "$status"
 
 read -r selected finished succeeded <"$work/totals"
 skipped=$(wc -l <"$TEST_SKIPPED")
-[ "$finished" = "$selected" ] || echo "$((selected - finished)) tests did not start"
+interrupted=$(awk '$1 == "SIGINT" && !seen[$(NF - 1), $NF]++' "$LOG" | wc -l)
+finished=$((finished - interrupted))
+[ "$finished" = "$selected" ] || echo "$((selected - finished)) of $selected tests did not finish"
 echo "tests: $((succeeded - skipped)) passed, $((finished - succeeded)) failed, $skipped skipped"
 if [ -n "${TEST_UNBUILT:-}" ]; then
     filtered=$(sed -nE 's/^ +Starting .* ([0-9]+) tests? .*via profile.default.default-filter.*/\1/p' "$LOG")
     echo "$((${filtered:-0} + TEST_UNBUILT)) slow tests were left out; to run them: make test-slow"
 fi
+if [ "$status" = 0 ] || [ "$selected" = 0 ]; then require_matches "$@"; fi
 exit "$status"

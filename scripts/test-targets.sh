@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the arguments with which Cargo builds the tests whose names contain one of the filters. It may select more.
 #
-#   scripts/test-targets.sh [FILTER...]   with an option, it selects all tests; without arguments, all but the views' tests
+#   scripts/test-targets.sh [FILTER...] [OPTION...]   without a filter, all tests; without arguments, all but the views' tests
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -27,7 +27,14 @@ may_match() {
 }
 
 [ $# -gt 0 ] || select_all "$WITHOUT_VIEWS"
-for filter; do [[ $filter =~ ^[[:alnum:]_:]+$ ]] || select_all; done
+[[ $1 != -* ]] || select_all
+# An option's value counts as a filter, which can only select more.
+filters=()
+for word; do
+    if [[ $word =~ ^[[:alnum:]_:]+$ ]]; then filters+=("$word"); fi
+done
+set -- "${filters[@]}"
+
 selected=()
 for dir in dashboard shared server server/crates/*; do
     package=$(sed -n 's/^name = "\(.*\)"/\1/p;T;q' "$dir/Cargo.toml")

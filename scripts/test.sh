@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Sets up what the tests need, builds them and runs them.
 #
-#   scripts/test.sh             the tests outside `slow` modules
-#   scripts/test.sh --slow      the others
-#   scripts/test.sh ARG...      tests of both kinds that these arguments of nextest select
+#   scripts/test.sh                           the tests outside `slow` modules
+#   scripts/test.sh --slow                    the others
+#   scripts/test.sh [FILTER...] [OPTION...]   tests of both kinds whose names contain a filter; the options are nextest's
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
@@ -52,8 +52,14 @@ case "$*" in
         [ "$views" = 0 ] || die "the tests of the dashboard's views, which ran first, have failed; see above"
         ;;
     *)
-        read -ra selection <<<"$(scripts/test-targets.sh "$@")"
+        filters=()
+        while [ $# -gt 0 ] && [[ $1 != -* ]]; do
+            [[ $1 =~ ^[[:alnum:]_:]+$ ]] || die "'$1' cannot be part of a test's name; use a filter such as deployments::crashes"
+            filters+=("$1")
+            shift
+        done
+        read -ra selection <<<"$(scripts/test-targets.sh "${filters[@]}" "$@")"
         prepare "${selection[@]}"
-        exec scripts/test-run.sh --ignore-default-filter "${selection[@]}" "$@"
+        exec scripts/test-run.sh "${filters[@]}" --ignore-default-filter "${selection[@]}" "$@"
         ;;
 esac

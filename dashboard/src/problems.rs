@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::facts::{Exception, FleetFacts, HealthState, OperationState};
 use grapevine_control::wire::readiness::ReceiverCondition;
 use grapevine_control::wire::release_status::{ReleaseOut, page_of};
-use grapevine_control::wire::rollout::StagesState;
-use grapevine_control::wire::verdict::{Concerned, VerdictState};
+use grapevine_control::wire::verdict::VerdictLevel;
+use serde::Deserialize;
 use shared::format::printable;
 use shared::wire::condition::{ActiveCondition, Condition, Severity, TROUBLESHOOTING_PATH};
-use shared::wire::fleet::MachineState;
+use shared::wire::fleet::{MachineCondition, MachineState};
 use shared::wire::overview::Overview;
 
 use crate::fleet::condition_name;
@@ -20,12 +20,20 @@ use crate::model::headline::{
     Attention, DEAD_LETTERS, NOTIFICATIONS_FAILING, Trouble, capitalised, is_about_machines, joined, outage, statuses,
 };
 use crate::model::{Model, has_roster, rollout};
-use crate::releases::{self, Tone, named};
+use crate::releases::{self, Line, Tone, named};
 use crate::route::{self, Tab};
 
 const ADVICE: &str = "How to fix this";
-/// The verdicts about machines that the event stream lacks. It has the offline and stopped ones.
-const JUDGED: [VerdictState; 2] = [VerdictState::Unhealthy, VerdictState::Drained];
+/// The kinds of health that the event stream lacks. It has the offline and stopped machines.
+const JUDGED: [HealthState; 3] = [HealthState::Unhealthy, HealthState::NotResponding, HealthState::Drained];
+
+/// A machine and the conditions that it reports.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Reporter {
+    name: String,
+    local: bool,
+    conditions: Vec<MachineCondition>,
+}
 
 /// The REST responses that have the problems which the event stream leaves out.
 #[derive(Debug, Clone, Copy, Default)]
@@ -33,7 +41,7 @@ pub struct Fetched<'a> {
     pub releases: &'a [ReleaseOut],
     /// Failed deliveries.
     pub deliveries: &'a [DeliveryOut],
-    pub machines: &'a [MachineOut],
+    pub machines: &'a [Reporter],
     pub receivers: Option<&'a ReceiverCondition>,
 }
 
@@ -60,71 +68,84 @@ const RECOVER: Repair =
     Repair { path: "/recover", label: "Recover files from peers", done: "Recovered this server's files from peers." };
 
 /// Sums up for the header the problems that [`list`] takes from `fetched`.
-pub fn attention(Fetched { releases, deliveries, receivers, .. }: Fetched<'_>) -> Attention {
-    let failed = failed(releases, deliveries).count();
+pub fn attention(Fetched { releases, deliveries, machines, receivers }: Fetched<'_>) -> Attention {
+    let files: Vec<_> = failed(releases, deliveries).map(DeliveryOut::name).collect();
+    let covers_reports = covers_reports(releases);
+    let mut codes = Vec::new();
+    for (_, condition) in conditions(machines, covers_reports) {
+        codes.extend((!codes.contains(&&condition.name)).then_some(&condition.name));
+    }
+
     Attention {
-        names: Some(releases.iter().filter(|release| is_own_problem(release)).count() + failed),
+        covers_reports: covers_reports || !files.is_empty(),
+        names: Some(releases.iter().filter(|it| is_own_problem(it)).map(ReleaseOut::name).chain(files).collect()),
         machines: JUDGED.iter().filter_map(|state| Some(Affected::by(*state, releases)?.subject)).collect(),
-        covers_reports: failed > 0 || covers_reports(releases),
+        conditions: codes.len(),
         are_notifications_failing: receivers.is_some(),
     }
 }
 
-/// Returns whether a name needs attention for more than the state of its machines, which is listed once for all names.
-fn is_own_problem(ReleaseOut { verdict, stages, .. }: &ReleaseOut) -> bool {
-    if !verdict.state.is_about_machines() {
-        return verdict.needs_attention();
-    }
-    // The verdict's state is only the worst of those that apply.
-    verdict.wait.is_some()
-        || stages.as_ref().is_some_and(|it| it.state == StagesState::Paused)
-        || [VerdictState::Blocked, VerdictState::Unstarted, VerdictState::Drifted]
-            .iter()
-            .any(|it| verdict.count(*it) > 0)
+/// Returns whether a name needs attention for more than the health of its machines, which is listed once for all names.
+fn is_own_problem(ReleaseOut { facts, .. }: &ReleaseOut) -> bool {
+    has_stuck_operation(facts)
+        || facts.count(HealthState::NotStarted) > 0 && !facts.missing.is_empty()
+        || facts.runs_level() == VerdictLevel::Warning
+}
+
+/// An incomplete one waits for absent machines, which are problems of their own.
+fn has_stuck_operation(facts: &FleetFacts) -> bool {
+    facts
+        .operation
+        .as_ref()
+        .is_some_and(|it| it.level() <= VerdictLevel::Warning && it.state != OperationState::Incomplete)
+}
+
+fn is_ill(facts: &FleetFacts) -> bool {
+    facts.health_level() == VerdictLevel::Error
 }
 
 fn covers_reports(releases: &[ReleaseOut]) -> bool {
-    let reported = [VerdictState::Failed, VerdictState::Unhealthy, VerdictState::Drifted];
-    releases.iter().any(|release| reported.iter().any(|state| release.verdict.count(*state) > 0))
+    let has_failed = |facts: &FleetFacts| facts.operation.as_ref().is_some_and(|it| !it.failed.is_empty());
+    releases.iter().any(|ReleaseOut { facts, .. }| is_ill(facts) || has_failed(facts) || facts.drifted > 0)
 }
 
-/// The machines that are in one state under any name.
+/// The machines that have one kind of health under any name.
 struct Affected<'a> {
     subject: String,
-    /// A verdict names only its first machine.
-    known: Vec<&'a Concerned>,
+    /// A name's facts have only its first machines.
+    known: Vec<&'a Exception>,
     count: usize,
 }
 
 impl<'a> Affected<'a> {
-    fn by(state: VerdictState, releases: &'a [ReleaseOut]) -> Option<Self> {
-        let mut known: Vec<&Concerned> = Vec::new();
+    fn by(health: HealthState, releases: &'a [ReleaseOut]) -> Option<Self> {
+        let mut known: Vec<&Exception> = Vec::new();
         let mut largest = 0;
-        for ReleaseOut { verdict, .. } in releases {
-            largest = largest.max(verdict.count(state) as usize);
-            if let Some(machine) = &verdict.machine
-                && verdict.counts.keys().next() == Some(&state)
-                && known.iter().all(|it| it.id != machine.id)
-            {
-                known.push(machine);
+        let mut is_partial = false;
+        for ReleaseOut { facts, .. } in releases {
+            let own = facts.exceptions.iter().filter(|it| it.health == health);
+            largest = largest.max(facts.count(health) as usize);
+            is_partial |= own.clone().count() < facts.count(health) as usize;
+            for machine in own {
+                known.extend(known.iter().all(|it| it.id != machine.id).then_some(machine));
             }
         }
 
         let count = largest.max(known.len());
-        let who = match (largest, known.as_slice()) {
-            (0, _) => return None,
-            (1, []) => "1 machine is".to_owned(),
-            (1, [only]) => format!("{} is", printable(&only.name)),
-            (2.., [_, _, ..]) => format!("At least {count} machines are"),
+        let names = releases.iter().filter(|it| it.facts.count(health) > 0).count();
+        let who = match known.as_slice() {
+            [] => return None,
+            [only] => format!("{} is", printable(&only.name)),
+            _ if is_partial && names > 1 => format!("At least {count} machines are"),
             _ => format!("{count} machines are"),
         };
-        Some(Self { subject: format!("{who} {}", state.word()), known, count })
+        Some(Self { subject: format!("{who} {}", health.word()), known, count })
     }
 }
 
 /// Returns the failed deliveries of the files that are not listed as deployed names already.
 fn failed<'a>(releases: &[ReleaseOut], deliveries: &'a [DeliveryOut]) -> impl Iterator<Item = &'a DeliveryOut> {
-    let is_covered = |it: &ReleaseOut| is_own_problem(it) || it.verdict.count(VerdictState::Unhealthy) > 0;
+    let is_covered = |it: &ReleaseOut| is_own_problem(it) || is_ill(&it.facts);
     let is_listed = move |file: &DeliveryOut| releases.iter().any(|it| it.id == file.id && is_covered(it));
     deliveries.iter().filter(move |file| file.counts.failed > 0 && !is_listed(file))
 }
@@ -135,7 +156,7 @@ pub fn list(model: &Model, fetched: Fetched<'_>, utc_offset_min: i32) -> Vec<Pro
     let Fetched { releases, deliveries, machines, receivers } = fetched;
     let mut problems = of_server(model, overview, receivers, utc_offset_min);
     problems.extend(releases::matching(releases, "", true).into_iter().filter(|it| is_own_problem(it)).map(of_release));
-    problems.extend(JUDGED.iter().filter_map(|state| of_verdicts(*state, releases)));
+    problems.extend(JUDGED.iter().filter_map(|state| of_health(*state, releases)));
 
     let mut files: Vec<_> = failed(releases, deliveries).filter_map(of_delivery).collect();
     files.sort_by_cached_key(|problem| format::natural(&problem.subject));
@@ -198,36 +219,39 @@ fn of_server(
     problems
 }
 
-fn of_release(release: &ReleaseOut) -> Problem {
-    let status = releases::status(release);
-    let label = match release.stages.as_ref().map(|stages| stages.state) {
-        Some(StagesState::Aborted) => "Retry or discard",
-        Some(StagesState::Paused) => "Resume or abort",
-        None if release.verdict.state == VerdictState::Failed => "Inspect or roll back",
-        _ if release.verdict.wait.is_some() => "Unblock",
+fn of_release(release @ ReleaseOut { facts, .. }: &ReleaseOut) -> Problem {
+    let operation = if has_stuck_operation(facts) { Line::operation(facts) } else { None };
+    let label = match facts.operation.as_ref().map(|it| it.state) {
+        Some(OperationState::Aborted) => "Retry or discard",
+        Some(OperationState::Paused) => "Resume or abort",
+        Some(OperationState::Failed) => "Inspect or roll back",
+        Some(OperationState::Blocked) => "Unblock",
         Some(_) | None => "Inspect",
     };
-    let reason = joined([Some(status.headline.clone()), Some(status.explanation())]);
+
+    let health = if facts.missing.is_empty() { None } else { Some(Line::health(facts)) };
+    let runs = Some(Line::runs(facts)).filter(|line| line.tone == Tone::Wait);
+    let lines = [operation, health, runs];
     Problem {
-        tone: status.tone,
+        tone: lines.iter().flatten().map(|line| line.tone).min().unwrap_or(Tone::Wait),
         subject: releases::qualified(release),
-        reason,
+        reason: joined(lines.map(|line| Some(line?.text))),
         action: (label, page_of(&release.name())),
         repair: None,
     }
 }
 
-fn of_verdicts(state: VerdictState, releases: &[ReleaseOut]) -> Option<Problem> {
+fn of_health(state: HealthState, releases: &[ReleaseOut]) -> Option<Problem> {
     let Affected { subject, known, count } = Affected::by(state, releases)?;
     let (cause, action) = if let ([only], 1) = (known.as_slice(), count) {
-        (only.detail.as_deref().map(printable), ("View the machine", route::machine(&only.id)))
+        (only.reason.as_deref().map(printable), ("View the machine", route::machine(&only.id)))
     } else {
         let machines: Vec<_> = known.iter().map(|it| it.name.clone()).collect();
         let rest = if (1..count).contains(&known.len()) { ", among others" } else { "" };
         (Some(named(&machines) + rest), ("View the machines", route::machines_in(None)))
     };
 
-    let names: Vec<_> = releases.iter().filter(|it| it.verdict.count(state) > 0).map(ReleaseOut::name).collect();
+    let names: Vec<_> = releases.iter().filter(|it| it.facts.count(state) > 0).map(ReleaseOut::name).collect();
     let reason = joined([cause, Some(format!("affects {}", named(&names)))]);
     Some(Problem { tone: state.level().into(), subject, reason, action, repair: None })
 }
@@ -263,16 +287,21 @@ fn of_peers(model: &Model, overview: &Overview) -> impl Iterator<Item = Problem>
     })
 }
 
-/// Groups the conditions that machines report. If `has_names`, those list the unhealthy and modified releases.
-fn of_machines(machines: &[MachineOut], has_names: bool) -> impl Iterator<Item = Problem> {
+/// Returns the conditions that machines report. If `has_names`, those list the unhealthy and modified releases.
+fn conditions(machines: &[Reporter], has_names: bool) -> impl Iterator<Item = (&String, &MachineCondition)> {
     let of_names = [ConditionCode::Unhealthy, ConditionCode::Drift].map(ConditionCode::code);
+    let remote = machines.iter().filter(|machine| !machine.local);
+    let all = remote.flat_map(|machine| machine.conditions.iter().map(|condition| (&machine.name, condition)));
+    all.filter(move |(_, condition)| !(has_names && of_names.contains(&condition.name.as_str())))
+}
+
+fn of_machines(machines: &[Reporter], has_names: bool) -> impl Iterator<Item = Problem> {
     let mut groups = BTreeMap::new();
-    for machine in machines.iter().filter(|machine| !machine.local) {
-        for condition in machine.conditions.iter().filter(|it| !(has_names && of_names.contains(&it.name.as_str()))) {
-            let (_, names) = groups.entry(&condition.name).or_insert_with(|| (&condition.detail, Vec::new()));
-            names.push(machine.name.clone());
-        }
+    for (machine, condition) in conditions(machines, has_names) {
+        let (_, names) = groups.entry(&condition.name).or_insert_with(|| (&condition.detail, Vec::new()));
+        names.push(machine.clone());
     }
+
     groups.into_iter().map(|(code, (detail, names))| {
         let subject =
             format!("{} on {}", capitalised(&condition_name(code)), format::counted(names.len() as u64, "machine"));
@@ -297,7 +326,9 @@ mod tests {
     fn shown(mut fleet: Fleet, releases: &[ReleaseOut]) -> (String, Vec<Problem>) {
         let fetched = Fetched { releases, ..Fetched::default() };
         fleet.model.set_attention(attention(fetched));
-        (Headline::parts(&fleet.model).unwrap().0, list(&fleet.model, fetched, 0))
+        let problems = list(&fleet.model, fetched, 0);
+        assert_eq!(Headline::count_problems(&fleet.model), problems.len());
+        (Headline::parts(&fleet.model).unwrap().0, problems)
     }
 
     #[test]
@@ -321,8 +352,14 @@ mod tests {
         let releases = ["live", "drifted"].map(|state| release(state, &[("stopped", 2), (state, 8)], None));
 
         let (header, problems) = shown(fleet, &releases);
-        assert_eq!((header.as_str(), problems.len()), ("1 name needs attention · 2 machines are stopped", 2));
+        assert_eq!((header.as_str(), problems.len()), ("ci/drifted needs attention · 2 machines are stopped", 2));
         assert_eq!([&problems[0].subject, &problems[1].reason], ["ci/drifted", "web-2, web-10"]);
+    }
+
+    #[test]
+    fn drained_machine_stays_a_problem_while_it_is_held() {
+        let (header, problems) = shown(Fleet::of(12), &[release("a", &[("drained, held", 1), ("live", 11)], None)]);
+        assert_eq!((header.as_str(), problems.len()), ("drained, held-0 is drained", 1));
     }
 
     #[test]
@@ -359,7 +396,7 @@ mod tests {
                 "Dead letters | ../docs/troubleshooting#dead_letters",
             ]
         );
-        assert_eq!((attention(fetched).names, problems[4].repair), (Some(3), Some(REQUEUE)));
-        assert_eq!(problems[1].reason, "v7 failed on 1 of 1 · failed-0, on v6: check: odd");
+        assert_eq!((Headline::count_problems(&fleet.model), problems[4].repair), (5, Some(REQUEUE)));
+        assert_eq!(problems[1].reason, "Update to v7: failed on failed-0: check: odd");
     }
 }

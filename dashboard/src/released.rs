@@ -156,7 +156,7 @@ pub(crate) mod legend {
 
     /// Renders `statuses` as list items. Marks that exist in two shapes are diamonds if `is_remote`, and otherwise discs.
     pub fn items(statuses: &[Status], is_remote: bool) -> AnyView {
-        symbols(&statuses.iter().map(|status| (*status).into()).collect::<Vec<_>>(), is_remote)
+        symbols(&statuses.iter().map(|status| (*status).into()).collect::<Vec<_>>(), !is_remote, is_remote)
     }
 }
 

@@ -2,7 +2,7 @@
 
 pub mod blockage;
 pub mod history;
-mod label;
+pub mod machines;
 pub mod map;
 pub mod policy;
 pub mod services;
@@ -21,8 +21,7 @@ use grapevine_control::wire::verdict::VerdictLevel;
 use shared::format::printable;
 use shared::wire::fleet::MachineState;
 
-pub use self::label::{machine_label, overall_counts};
-pub use self::status::{Status, remarks, status};
+pub use self::status::Line;
 use crate::fleet::fold;
 use crate::format::{counted, natural, seconds};
 
@@ -71,26 +70,18 @@ pub fn qualified(release: &ReleaseOut) -> String {
 pub fn matching<'a>(all: &'a [ReleaseOut], search: &str, only_attention: bool) -> Vec<&'a ReleaseOut> {
     let search = fold(search.trim());
     let is_match = |release: &&ReleaseOut| {
-        (!only_attention || release.verdict.needs_attention()) && fold(&qualified(release)).contains(&search)
+        (!only_attention || release.facts.needs_attention()) && fold(&qualified(release)).contains(&search)
     };
     let mut rows: Vec<_> = all.iter().filter(is_match).collect();
-    rows.sort_by_cached_key(|release| (release.verdict.level, natural(&release.name())));
+    rows.sort_by_cached_key(|release| (release.facts.level().min(VerdictLevel::Good), natural(&release.name())));
     rows
 }
 
-/// Returns the machines whose name contains `search`, or whose state or version is exactly that.
-pub fn matching_machines<'a>(release: &'a ReleaseOut, search: &str) -> Vec<&'a ReleaseMachine> {
-    let search = fold(search.trim());
-    let is_match = |machine: &&ReleaseMachine| {
-        fold(&machine.name).contains(&search) || machine_label(machine) == search || live_version(machine) == search
-    };
-    let mut rows: Vec<_> = release.machines.iter().filter(is_match).collect();
-    rows.sort_by_cached_key(|machine| (machine.verdict, machine.state, natural(&machine.name)));
-    rows
-}
-
-pub fn has_failed_trial(release: &ReleaseOut) -> bool {
-    release.machines.iter().any(has_failed)
+/// Returns the service of which `release` is the only artifact, and which is its only service. The two then share a page.
+pub fn sole_service<'a>(release: &'a ReleaseOut, all: &[ReleaseOut]) -> Option<&'a String> {
+    let [service] = release.services.as_slice() else { return None };
+    let has_others = all.iter().any(|other| other.id != release.id && other.services.contains(service));
+    (!has_others && release.facts.missing.iter().all(|name| *name == release.name())).then_some(service)
 }
 
 fn has_failed(machine: &ReleaseMachine) -> bool {

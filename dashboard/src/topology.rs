@@ -37,7 +37,10 @@ pub fn graph(model: &Model, ripple: Option<&Ripple>) -> Graph {
         };
         statuses.put(*peer, status);
     }
-    Graph { topology, statuses, last_entry: last_entry(model) }
+
+    // The server's own bridge submits to the server's own peer.
+    let origin = overview.peers.iter().find(|(_, view)| view.state == PeerState::Origin && overview.bridge.is_some());
+    Graph { topology, statuses, last_entry: origin.map(|(peer, _)| *peer).or_else(|| last_entry(model)) }
 }
 
 /// Returns the entry peer of the newest trace that has one, if that peer is still running.
@@ -292,6 +295,15 @@ mod tests {
         let dropped = Event::RolloutChanged { file: ripple.file.clone(), version: V1, counts: None };
         let events = [machine(1, |_| ())].into_iter().chain(upload("old")).chain(upload("new")).chain([dropped]);
         assert_eq!(topology(&model_after(events), Some(&ripple)).wave, None);
+    }
+
+    #[test]
+    fn only_the_servers_own_bridge_is_known_to_lead_to_the_server() {
+        let server = id(9);
+        let origin = || Event::OriginStarted { peer: server, addr: ([127, 0, 0, 1], 9000).into() };
+        let own = model_after([origin(), Event::Bridge { state: PartState::Up }]);
+        let external = model_after([origin(), Event::ExternalBridges { count: Some(1) }]);
+        assert_eq!([own, external].map(|model| graph(&model, None).last_entry), [Some(server), None]);
     }
 
     #[test]

@@ -9,6 +9,8 @@ pub mod delivery;
 pub mod diff;
 pub mod directory;
 pub mod events;
+#[doc(hidden)] // internal
+pub mod facts;
 pub mod inspector;
 pub mod lab;
 pub mod legend;

@@ -121,7 +121,7 @@ app_starts() { app_journal "$1" | grep -c '^Started '; }
 # crashes_on_one_machine HEADING NUMBER ERROR: the push shows the application's own error.
 crashes_on_one_machine() {
     exits_with 1 app_step "$1" "$2" | tee "$WORK/report"
-    prints 1 grep -cP '^  [\w-]+  failed ' "$WORK/report"
+    prints 1 grep -cP ': stage \d+ of \d+: [\w-]+ failed: ' "$WORK/report"
     grep -F "$3" "$WORK/report"
     app_serves "version 2"
 }

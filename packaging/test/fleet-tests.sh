@@ -33,7 +33,7 @@ labels_select_the_machines() {
     refuses store "expected OWNER/NAME" "$line --config-from fleet"
     as_admin store "$line"
     as_admin control "grapevine status fleet --wait 1m" | grep 'fleet v1: 4 of 4 machines done'
-    as_admin control "grapevine status shop --wait 1m" | grep 'shop v3: 3 of 3 machines done'
+    as_admin control "grapevine status shop --wait 1m" | grep 'shop v[0-9]*: 3 of 3 machines done'
     on store test ! -e /srv/shop
     on store test ! -e /etc/systemd/system/shop.service
     guide "Check a definition" 1 | grep -P '^admin/shop .* shop\.toml +shop1, shop2, shop3$'
@@ -73,7 +73,7 @@ wrong_health_command_aborts_at_one_machine() {
     as_admin control "grapevine status shop --wait 1m"
     touch "$WORK/aborted"
     wait "$load"
-    prints 1 grep -cP '^  shop[123]  failed  health: admin/shop has become unhealthy' "$WORK/report"
+    prints 1 grep -cP ': shop[123] failed: health: admin/shop has become unhealthy' "$WORK/report"
     prints 200 sort -u "$WORK/statuses"
     report "$(grep -c . "$WORK/statuses") requests during the aborted change, of which none failed"
     [ "$started" = "$(shop_invocations)" ]

@@ -19,7 +19,7 @@ apply_fs_group() {
     find "$volume" -type d -exec chmod ug+x,g+s {} +
 }
 
-start_server_container() { start_container hub serve --peers 0 --no-experiments; }
+start_server_container() { start_container depot serve --peers 0 --no-experiments; }
 
 # start_peer_container NAME
 start_peer_container() {
@@ -30,39 +30,39 @@ start_peer_container() {
 # deliver_to CONTENT CONTAINER...
 deliver_to() {
     local name
-    echo "$1" | run_container hub push - --name note.txt --token "$TOKEN" --wait 1m
+    echo "$1" | run_container depot push - --name note.txt --token "$TOKEN" --wait 1m
     for name in "${@:2}"; do eventually prints "$1" cat "$WORK/$name.volume/files/ci/note.txt"; done
 }
 
 image_refuses_unauthenticated_listeners() {
-    create_container hub 10.0.0.101
-    prints 10001 in_container hub id -u
-    exits_with 2 run_container hub serve
-    exits_with 2 run_container hub peer --port 9001
-    exits_with 7 is_healthy hub
+    create_container depot 10.0.0.101
+    prints 10001 in_container depot id -u
+    exits_with 2 run_container depot serve
+    exits_with 2 run_container depot peer --port 9001
+    exits_with 7 is_healthy depot
 }
 
 image_includes_licence_notices() {
     local doc=/usr/share/doc/grapevine library
-    in_container hub cat "$doc/copyright" | cmp - LICENSE
+    in_container depot cat "$doc/copyright" | cmp - LICENSE
     # One library of the server, and one of the dashboard.
     for library in tokio leptos; do
-        in_container hub zgrep "^==== $library v" "$doc/THIRD-PARTY-NOTICES.gz"
+        in_container depot zgrep "^==== $library v" "$doc/THIRD-PARTY-NOTICES.gz"
     done
 }
 
 image_delivers_a_file() {
-    run_container hub cluster init office
-    run_container hub user add ci --role admin
-    TOKEN=$(run_container hub token create ci)
+    run_container depot cluster init office
+    run_container depot user add ci --role admin
+    TOKEN=$(run_container depot token create ci)
     start_server_container
-    eventually prints 200 http_status hub 9750/ready
-    INVITATION=$(invitation_in "$(run_container hub cluster invite --address 10.0.0.101:9001 --uses 2)")
+    eventually prints 200 http_status depot 9750/ready
+    INVITATION=$(invitation_in "$(run_container depot cluster invite --address 10.0.0.101:9001 --uses 2)")
     create_container edge1 10.0.0.102
     start_peer_container edge1
     deliver_to one edge1
     stop_container edge1
-    stop_container hub
+    stop_container depot
 }
 
 image_accepts_fs_group_volumes() {
@@ -72,11 +72,11 @@ image_accepts_fs_group_volumes() {
     chown 0:0 "$WORK/edge2.volume"
     chmod 755 "$WORK/edge2.volume"
     mkdir -m 700 "$WORK/edge2.volume/lost+found"
-    for name in hub edge1 edge2; do apply_fs_group "$name"; done
+    for name in depot edge1 edge2; do apply_fs_group "$name"; done
 
-    TOKEN=$(run_container hub token create ci)
+    TOKEN=$(run_container depot token create ci)
     start_server_container
-    eventually prints 200 http_status hub 9750/ready
+    eventually prints 200 http_status depot 9750/ready
     start_peer_container edge1
     start_peer_container edge2
     deliver_to two edge1 edge2

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the release files in the directory $1. $2 is the last release's package. Runs under isolate.sh, from the repository's root.
-# Further arguments select parts, in order. `static` continues from `installer`, and `fleet` from `tutorial`.
+# Further arguments select parts, in order. `static` continues from `installer`, and `fleet` and `incident` from `tutorial`.
 # GRAPEVINE_TEST_ROOTS names a directory in which to keep the Debian roots between runs.
 set -euo pipefail
 umask 022
@@ -19,6 +19,7 @@ umask 022
 . packaging/test/installer-tests.sh
 . packaging/test/tutorial-tests.sh
 . packaging/test/fleet-tests.sh
+. packaging/test/incident-tests.sh
 . packaging/test/shop-tests.sh
 . packaging/test/static-tests.sh
 . packaging/test/unit-tests.sh
@@ -27,7 +28,7 @@ umask 022
 RELEASE=$1
 LAST_PACKAGE=$2
 # The part NAME consists of the functions in NAME_TESTS.
-ALL_PARTS=(installer static tutorial fleet shop unit django caddy site node service image)
+ALL_PARTS=(installer static tutorial incident fleet shop unit django caddy site node service image)
 PARTS=("${@:3}")
 [ ${#PARTS[@]} -gt 0 ] || PARTS=("${ALL_PARTS[@]}")
 for part in "${PARTS[@]}"; do

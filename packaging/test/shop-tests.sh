@@ -117,9 +117,9 @@ shop_moves_a_path_rolls_back_and_grows() {
 
 broken_release_and_broken_unit_stop_at_one_machine() {
     exits_with 1 as_admin office "printf broken >shop/page && grapevine push shop --wait 2m" | tee "$WORK/report"
-    prints 1 grep -cP '^  till\d  failed ' "$WORK/report"
+    prints 1 grep -cP ': till\d failed: ' "$WORK/report"
     exits_with 1 as_admin office "sed -i s/shop.py/shpo.py/ shop.service && grapevine push shop.service --wait 2m" | tee "$WORK/report"
-    prints 1 grep -cP '^  till\d  failed ' "$WORK/report"
+    prints 1 grep -cP ': till\d failed: ' "$WORK/report"
     as_admin office "grapevine rollback shop && grapevine rollback shop.service && grapevine status --wait 1m"
 }
 

@@ -103,8 +103,8 @@ tutorial_stops_a_broken_release_at_one_machine() {
     local name
     exits_with 1 enter control "$(step "5. Break it" 1)" | tee "$WORK/report"
     grep -Fx "$(step "5. Break it" 2)" "$WORK/report"
-    prints 1 grep -cP '^  shop\d  failed  health: shop\.service has crashed: FileNotFoundError' "$WORK/report"
-    BROKEN_SHOP=$(grep -oP '^  \Kshop\d(?=  failed )' "$WORK/report")
+    prints 1 grep -cP ': shop\d failed: health: shop\.service has crashed: FileNotFoundError' "$WORK/report"
+    BROKEN_SHOP=$(grep -oP ': \Kshop\d(?= failed: )' "$WORK/report")
     for name in "${SHOPS[@]}"; do shop_log "$name" FileNotFoundError | sed "s/.*/$name/"; done | prints "$BROKEN_SHOP" uniq
     all_shops_serve "version 2"
 }
@@ -117,7 +117,7 @@ tutorial_rolls_back() {
 # Prints a machine's drains and the starts of its application in order, on one line.
 drains_and_starts() {
     on "$1" journalctl --unit shop --unit grapevine-drain@8080 --output cat |
-        sed -n 's/^Finished .*Grapevine.*/drain/p; s/^Started shop.*/start/p; s/^Stopped .*Grapevine.*/undrain/p' | xargs
+        sed -n 's/^Started .*Grapevine.*/drain/p; s/^Started shop.*/start/p; s/^Stopped .*Grapevine.*/undrain/p' | xargs
 }
 
 tutorial_drains_around_every_restart() {

@@ -13,6 +13,8 @@ UNIT_TESTS=(
     crash_is_reported_with_its_error
     crash_loop_is_never_promoted
     worker_needs_only_its_unit
+    recycling_worker_stays_healthy
+    workers_of_a_target_are_watched
     release_of_a_running_invocation_is_kept
     drain_refuses_other_hosts_over_ipv4_and_ipv6
     drain_survives_an_upgrade_and_a_firewall_reload
@@ -24,6 +26,7 @@ UNIT_TESTS=(
     root_peer_leaves_the_servers_files_alone
     unit_file_is_installed_and_reverted
     removal_restores_the_earlier_unit_file
+    changed_socket_restarts_with_its_service
     server_with_a_peer_is_uninstalled_and_returns
     openrc_server_gets_a_peer
 )
@@ -278,6 +281,46 @@ worker_needs_only_its_unit() {
     prints active unit_property worker ActiveState
 }
 
+recycling_worker_stays_healthy() {
+    local since
+    since=$(date +@%s)
+    # The first exit is within the soak.
+    on_solo "grapevine policy worker --soak 15s"
+    push_sample worker recycling 'threading.Event().wait(11); raise SystemExit'
+    until [ "$(unit_property worker NRestarts)" -ge 3 ]; do on_solo "grapevine status --service worker"; done
+    exits_with 1 on solo journalctl --quiet --since "$since" --unit grapevine-peer --grep 'worker.service has crashed'
+    exits_with 1 push_sample worker exiting 'raise SystemExit'
+    grep "worker.service has crashed" "$WORK/report"
+    on_solo "grapevine policy worker --soak 1s"
+    push_sample worker four 'signal.pause()'
+}
+
+workers_of_a_target_are_watched() {
+    local notify='socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"READY=1", os.environ["NOTIFY_SOCKET"])'
+    on_solo "$SOLO_INSTALL --allow-unit jobs.target --allow-unit jobs@1"
+    printf '%s\n' '[Install]' WantedBy=multi-user.target | append solo /etc/systemd/system/jobs.target
+    on solo systemctl enable jobs.target
+    declare_sample solo jobs 'unit = "jobs.target"' 'timeout = "5s"' 'policy = { soak = "3s" }'
+    push_sample jobs one 'signal.pause()'
+    grep "jobs.target has no process" "$WORK/report"
+    on_solo "grapevine status --service jobs" | grep "no check on 1 of 1"
+
+    # systemd's default start limit must not keep the revert from starting.
+    sample_unit jobs Type=notify | sed 's/^StartLimit.*/PartOf=jobs.target\nAfter=jobs.target/; s/multi-user/jobs/' |
+        append solo /etc/systemd/system/jobs@.service
+    on solo systemctl enable jobs@1
+    push_sample jobs two "$notify; signal.pause()"
+    exits_with 1 grep "has no process" "$WORK/report"
+    # With After=, the target's restart does not wait for its worker.
+    exits_with 1 push_sample jobs unready 'signal.pause()'
+    grep "jobs@1.service has Type=notify" "$WORK/report"
+    exits_with 1 push_sample jobs three "$notify; raise RuntimeError('the queue is missing')"
+    grep "jobs@1.service has crashed: RuntimeError: the queue is missing" "$WORK/report"
+    on_solo "grapevine rollback jobs --wait 1m && grapevine status --service jobs --wait 1m" | grep "healthy on 1 of 1"
+    prints two on solo cat "/proc/$(unit_property jobs@1 MainPID)/cwd/page"
+    remove_sample jobs
+}
+
 # The reload restarts nothing, and the sandbox hides the process from the peer.
 release_of_a_running_invocation_is_kept() {
     local page running
@@ -327,12 +370,15 @@ upgrade_keeps_the_drain() {
 }
 
 drain_survives_an_upgrade_and_a_firewall_reload() {
+    local flush
     upgrade_keeps_the_drain solo grapevine-drain@8080 "$SOLO_INSTALL"
     solo_is_drained
     on solo systemctl start nftables
-    on solo systemctl reload nftables
-    eventually on solo nft list table inet grapevine_drain_8080
-    solo_is_drained
+    for flush in "systemctl reload nftables" "systemctl restart nftables" "nft flush ruleset"; do
+        on_solo "sudo $flush"
+        eventually on solo nft list table inet grapevine_drain_8080
+        solo_is_drained
+    done
 }
 
 reboot_solo() {
@@ -456,6 +502,32 @@ removal_restores_the_earlier_unit_file() {
     prints inactive unit_property blog.timer ActiveState
     eventually prints inactive unit_property grapevine-drain@8080 ActiveState
     has_no_drain solo
+}
+
+# push_socket PAGE ADDRESS: pushes wiki, whose socket listens on that address.
+push_socket() {
+    sample_unit wiki | on_solo "mkdir -p wiki && cat >wiki/wiki.service"
+    printf '%s\n' '[Socket]' "ListenStream=$2" '[Install]' WantedBy=sockets.target | on_solo "cat >wiki/wiki.socket"
+    push_sample wiki "$1" 'server = http.server.HTTPServer(None, http.server.SimpleHTTPRequestHandler, False)
+server.socket = socket.socket(fileno=3)
+server.serve_forever()'
+}
+
+changed_socket_restarts_with_its_service() {
+    declare_sample solo wiki 'unit = "wiki"' 'unit-file = ["wiki.service", "wiki.socket"]' \
+        'health = "http://127.0.0.1:8080/page"' 'timeout = "5s"' 'policy = { soak = "1s" }'
+    push_socket one 127.0.0.1:8080
+    push_socket two 8080
+    solo_serves two
+    # `health` fails on the wrong port, and the socket itself at the foreign address.
+    exits_with 1 push_socket three 8081
+    eventually solo_serves two
+    exits_with 1 push_socket four 192.0.2.1:8080
+    grep "wiki.socket failed to start" "$WORK/report"
+    eventually solo_serves two
+    push_socket five 8080
+    solo_serves five
+    remove_sample wiki
 }
 
 server_with_a_peer_is_uninstalled_and_returns() {

@@ -35,5 +35,15 @@ sets_restarts_and_drains() {
     operate "$other" machines undrain "$drained"
     expect_service "$other" one one
     expect_reloads first second third
+
+    # Either the server ignores --now, or one peer does.
+    operate "$NEW" restart shop --now 2>warning
+    grep -q 'too old' warning client.log || die "restart --now has not said what is too old for it"
+    if [ "$1" = old ]; then
+        expect_reloads first second third
+    else
+        [ "$(grep ' reload$' steps | sort | paste -sd,)" = "first reload,second reload,third reload" ] ||
+            die "restart --now has not reloaded each machine once: $(paste -sd, steps)"
+    fi
     stop first second third bridge server
 }

@@ -129,7 +129,7 @@ pub enum Command {
     /// List your names with their latest versions.
     #[command(after_help = "Examples:\n  grapevine ls\n  grapevine ls web/ --json")]
     Ls(List),
-    /// List the versions and aborted rollouts of a name.
+    /// List the versions of an artifact or a service.
     #[command(after_help = "Shows their publishers, messages and outcomes.\n\n\
         Examples:\n  grapevine history web/nginx")]
     History(History),
@@ -177,8 +177,8 @@ pub enum Command {
     Promote(Promote),
     /// Publish the content of an earlier version as a new version.
     #[command(
-        after_help = "Under a policy, machines take turns without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
-        Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --to 7"
+        after_help = "Repeating an unfinished rollback continues it. Under a policy, machines take turns without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
+        Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --from 8 --now\n  grapevine rollback web/nginx --to 7"
     )]
     Rollback(Rollback),
     /// Restart a service on its machines in turns, without a new version.

@@ -69,6 +69,7 @@ mod names;
 pub mod once;
 mod operate;
 mod peer;
+mod rollback;
 mod rollout;
 mod runtime;
 mod serve;
@@ -201,7 +202,7 @@ pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> 
         Command::Policy(flags) => block_on(rollout::policy(flags)),
         Command::Rollout(command) => block_on(rollout::control(command)),
         Command::Promote(flags) => block_on(names::promote(flags)),
-        Command::Rollback(flags) => block_on(names::roll_back(flags)),
+        Command::Rollback(flags) => block_on(rollback::run(flags)),
         Command::Restart(flags) => block_on(operate::restart(flags)),
         Command::Machines(flags) => block_on(client::run_machines(flags)),
         Command::Watch(flags) => block_on(client::run_watch(flags)),

@@ -98,6 +98,21 @@ fn peer_traffic_goes_through_the_connection_module() {
 }
 
 #[test]
+fn deciding_calls_nothing_that_acts() {
+    let planner = "server/crates/deploy/src/deploy/sequence/planner";
+    let facts = "server/crates/deploy/src/deploy/sequence/facts";
+    assert!([planner, facts].iter().all(|module| sources().contains_key(&format!("{module}.rs"))));
+
+    assert_none("the planner uses the rest of the sequence", |path, code| {
+        path.starts_with(planner) && paths_after("sequence::", code).iter().any(|it| !it.starts_with("planner"))
+    });
+    assert_none("gathering facts changes something", |path, code| {
+        let code = code.replace(".host.now_ms()", "");
+        path.starts_with(facts) && ["&mut self", "async ", ".host."].iter().any(|sign| code.contains(sign))
+    });
+}
+
+#[test]
 fn serialised_types_are_in_wire() {
     // Besides the formats: the IDs inside them, and `--json` reports.
     let allowed = [

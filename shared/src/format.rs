@@ -51,10 +51,12 @@ pub fn counted(count: u64, noun: &str) -> String {
     if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
-/// Joins the first few names, and counts the others.
+/// Joins the first few names in [`natural`] order, and counts the others.
 #[doc(hidden)] // internal
 pub fn listed(names: &[String]) -> String {
     const MAX_NAMED: usize = 3;
+    let mut names = names.to_vec();
+    names.sort_by_cached_key(|name| natural(name));
     let (shown, rest) = names.split_at(if names.len() > MAX_NAMED + 1 { MAX_NAMED } else { names.len() });
     if rest.is_empty() { shown.join(", ") } else { format!("{} and {} more", shown.join(", "), rest.len()) }
 }

@@ -32,7 +32,7 @@ pub fn App() -> impl IntoView {
     let session = Session::new()?;
     session.connect();
     track_identity(session);
-    let findings = Findings::track(session, || Box::pin(lazy_modules::release_list()));
+    let findings = Findings::track(session, || Box::pin(lazy_modules::requests()));
     choose_landing_page(session, findings);
     track_title(session, findings);
     effect(|| {
@@ -42,6 +42,11 @@ pub fn App() -> impl IntoView {
     let uploads = Uploads::new(session, Callback::new(move |file: FileOut| listing.insert(file)));
     let has_lessons = move || session.learns.get() && !user::are_experiments_disabled();
     let is_lab_disabled = move || session.tab() == Some(Tab::Lab) && user::are_experiments_disabled();
+    // The layout of Live depends on whether this is the demonstration, and on whether a name is deployed.
+    let is_unsettled = move || {
+        let is_known = session.in_cluster.get().is_some() && findings.releases.map(|_| ()).is_some();
+        !is_known && !session.stale.get() && !session.model.with(Model::is_a_peers)
+    };
     provide_context(findings);
     provide_context(findings.releases);
     provide_context(ReleasePanel(|| Box::pin(lazy_modules::release_panel())));
@@ -65,7 +70,7 @@ pub fn App() -> impl IntoView {
             <Navigation session=session />
             <Header session=session />
             <main id="content" tabindex="-1">
-                <div class="place live" hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
+                <div class="place live" class:unsettled=flag(is_unsettled) hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
                 <div class="place" hidden=flag(move || session.tab().is_some())>
                     <Later session=session is_shown=flag(move || session.tab().is_none()) fetch=|| Box::pin(lazy_modules::releases()) />
                 </div>

@@ -4,15 +4,15 @@ use std::pin::Pin;
 
 use dashboard::api::RestError;
 use dashboard::layout::overlay::Overlay;
-use dashboard::problems;
+use dashboard::problems::{self, Reporter};
 use dashboard::small_map::SmallMap;
 use gloo_timers::future::TimeoutFuture;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::readiness::ReceiverCondition;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
+use shared::wire::condition::Condition;
 use shared::wire::overview::Overview;
 use wasm_split_helpers::SplitLoaderError;
 
@@ -25,8 +25,23 @@ use crate::session::Session;
 const RECEIVER_PAUSE_MS: u32 = 1000;
 
 type Pending<T, E> = Pin<Box<dyn Future<Output = Result<T, E>>>>;
-pub(crate) type ListReleases = fn() -> Pending<Vec<ReleaseOut>, RestError>;
-type Loader = fn() -> Pending<ListReleases, SplitLoaderError>;
+type Loader = fn() -> Pending<Requests, SplitLoaderError>;
+
+/// The requests whose code is not part of the first load.
+pub(crate) struct Requests {
+    releases: fn() -> Pending<Vec<ReleaseOut>, RestError>,
+    reporters: fn() -> Pending<Vec<Reporter>, RestError>,
+}
+
+impl Requests {
+    pub(crate) fn new() -> Self {
+        Self { releases: || Box::pin(rest::releases::list(None)), reporters: || Box::pin(rest::fleet::reporters()) }
+    }
+
+    async fn load(loader: Loader) -> Result<Self, RestError> {
+        loader().await.map_err(|_cause| RestError::Browser("loading a module; reload the page".to_owned()))
+    }
+}
 
 /// Copies share state.
 #[derive(Clone, Copy)]
@@ -34,6 +49,8 @@ pub(crate) struct Findings {
     pub(crate) releases: Fetched<Vec<ReleaseOut>>,
     /// Empty while no machine has a failed file.
     pub(crate) deliveries: Fetched<Vec<DeliveryOut>>,
+    /// Empty while no machine reports a condition.
+    machines: RwSignal<Vec<Reporter>>,
     pub(crate) receivers: RwSignal<Option<ReceiverCondition>>,
     /// What the map shows of the name that is chosen in the Live view.
     pub(crate) overlay: RwSignal<Overlay>,
@@ -47,6 +64,7 @@ impl Findings {
         let findings = Self {
             releases: Fetched::new(),
             deliveries: Fetched::new(),
+            machines: RwSignal::default(),
             receivers: RwSignal::default(),
             overlay: RwSignal::default(),
             running: RwSignal::default(),
@@ -74,6 +92,9 @@ impl Findings {
                 });
             },
         );
+        findings.track_machines(session, loader, move || {
+            holds(|it| it.conditions.contains_key(&Condition::MachinesUnhealthy))
+        });
         // While uploads are refused, `/ready` returns 503, which the browser would log at each request.
         let is_ready = move || holds(|overview| !overview.conditions.keys().any(|condition| condition.stops_uploads()));
         refetch(
@@ -89,7 +110,7 @@ impl Findings {
             },
         );
         effect(move || {
-            let mut attention = findings.read(&[], problems::attention);
+            let mut attention = findings.read(problems::attention);
             if findings.releases.is_failing() || findings.deliveries.is_failing() {
                 attention.names = None;
             }
@@ -98,14 +119,29 @@ impl Findings {
         findings
     }
 
+    fn track_machines(self, session: Session, loader: Loader, have_conditions: impl Fn() -> bool + Copy + 'static) {
+        refetch(
+            session,
+            move || Some(have_conditions()),
+            have_conditions,
+            move |have_conditions| async move {
+                let fetch = async { (Requests::load(loader).await?.reporters)().await };
+                let fetched = if have_conditions { fetch.await } else { Ok(Vec::new()) };
+                if let Ok(machines) = fetched
+                    && *self.machines.read_untracked() != machines
+                {
+                    self.machines.set(machines);
+                }
+            },
+        );
+    }
+
     /// Loads the parser only once a name is deployed. Its module is then needed anyway, by both Releases and Live.
     async fn list_releases(self, loader: Loader) -> Result<Vec<ReleaseOut>, RestError> {
         if untrack(|| self.releases.or_default(Vec::is_empty)) && !rest::releases::exist().await? {
             return Ok(Vec::new());
         }
-        let list =
-            loader().await.map_err(|_cause| RestError::Browser("loading a module; reload the page".to_owned()))?;
-        list().await
+        (Requests::load(loader).await?.releases)().await
     }
 
     /// Returns whether machines deploy `file`. Reactive.
@@ -114,7 +150,8 @@ impl Findings {
     }
 
     /// Reactive.
-    pub(crate) fn read<T>(self, machines: &[MachineOut], read: impl FnOnce(problems::Fetched<'_>) -> T) -> T {
+    pub(crate) fn read<T>(self, read: impl FnOnce(problems::Fetched<'_>) -> T) -> T {
+        let machines = &self.machines.read();
         let receivers = self.receivers.read();
         let receivers = receivers.as_ref();
         self.releases.or_default(|releases| {

@@ -8,7 +8,7 @@ use leptos::prelude::*;
 use wasm_split_helpers::SplitLoaderError;
 
 use crate::components::lazy::Constructor;
-use crate::findings::ListReleases;
+use crate::findings::Requests;
 use crate::pages::concurrency::Concurrency;
 use crate::pages::faults::Faults;
 use crate::pages::files::Files;
@@ -72,14 +72,14 @@ parts! {
     time in learn: |session| view! { <Time session=session /> }.into_any();
 }
 
-/// Loads the request for the deployed names, with the parser of its response.
+/// Loads the requests for the deployed names and the machines' conditions, with the parsers of their responses.
 #[cfg(not(debug_assertions))]
 #[wasm_split_helpers::wasm_split(operate, fallible)]
-pub(crate) fn release_list() -> Result<ListReleases, SplitLoaderError> {
-    Ok(|| Box::pin(crate::rest::releases::list(None)))
+pub(crate) fn requests() -> Result<Requests, SplitLoaderError> {
+    Ok(Requests::new())
 }
 
 #[cfg(debug_assertions)]
-pub(crate) async fn release_list() -> Result<ListReleases, SplitLoaderError> {
-    Ok(|| Box::pin(crate::rest::releases::list(None)))
+pub(crate) async fn requests() -> Result<Requests, SplitLoaderError> {
+    Ok(Requests::new())
 }

@@ -350,19 +350,20 @@ impl Scene {
         links.map(|(from, to)| if *from == peer { *to } else { *from }).collect()
     }
 
-    /// Returns the peer to which the last server component is connected, and whether that is certain. It is the server on
-    /// the map, and the entry peer in a ripple. Without either, the nearest running peer stands for the overlay.
+    /// Returns the peer to which the last server component is connected, and whether that is certain. That is the entry
+    /// peer. Until one is known, the server stands for it in a ripple, and otherwise the nearest running peer.
     pub fn pipeline_end(&self) -> Option<(&Node, bool)> {
         let last = self.stations.last()?.at.from(self.middle());
-        let known = if self.axis.is_some() { self.entry } else { self.server.or(self.entry) };
-        if let Some(node) = known.or(self.server).and_then(|peer| self.nodes.get(&peer)) {
-            return Some((node, known.is_some()));
+        let substitute = if self.axis.is_some() { self.server } else { None };
+        if let Some(node) = self.entry.or(substitute).and_then(|peer| self.nodes.get(&peer)) {
+            return Some((node, self.entry.is_some()));
         }
 
         let distance = |node: &Node| node.target.from(self.middle()).distance(last);
         let nodes = self.nodes.entries().iter().map(|(_, node)| node);
         let running = nodes.filter(|node| node.state.runs() || node.state == PeerState::Remote);
-        Some((running.min_by(|one, other| distance(one).total_cmp(&distance(other)))?, false))
+        let others = running.filter(|node| node.state != PeerState::Origin);
+        Some((others.min_by(|one, other| distance(one).total_cmp(&distance(other)))?, false))
     }
 
     /// Maps an axis value to a radius. `None` maps to the edge of the graph, outside all rings.

@@ -234,7 +234,8 @@ fn pipeline_runs_straight_to_the_server() {
     let map = fleet(5, "web");
     for topology in [&map, &with_ripple(&map)] {
         for size in SIZES {
-            let scene = lay_out(topology, size, &[]);
+            let mut scene = lay_out(topology, size, &[]);
+            scene.entry = Some(id(SERVER));
             assert_eq!(scene.pipeline_end().unwrap().0.label, "server");
             let stations = scene.stations.iter().map(|station| station.at.from(scene.middle()));
             let flow: Vec<_> = stations.chain([place(&scene, SERVER)]).collect();

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use shared::format::printable;
 use shared::ids::PeerId;
 use shared::wire::condition::{Condition, Severity};
 use shared::wire::event::{PartState, PeerState};
@@ -26,11 +27,13 @@ pub struct Headline {
 #[doc(hidden)] // internal
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attention {
-    /// `None` while the server fails to list them.
-    pub names: Option<usize>,
+    /// The artifacts that need attention. `None` while the server fails to list them.
+    pub names: Option<Vec<String>>,
     /// Phrases such as `web-3 is unhealthy`.
     pub machines: Vec<String>,
-    /// Whether the verdicts already account for the failures and the drift that machines report.
+    /// Number of the kinds of condition that machines report.
+    pub conditions: usize,
+    /// Whether the names already account for the failures and the drift that machines report.
     pub covers_reports: bool,
     pub are_notifications_failing: bool,
 }
@@ -65,7 +68,13 @@ impl Trouble {
 
 impl Default for Attention {
     fn default() -> Self {
-        Self { names: Some(0), machines: Vec::new(), covers_reports: false, are_notifications_failing: false }
+        Self {
+            names: Some(Vec::new()),
+            machines: Vec::new(),
+            conditions: 0,
+            covers_reports: false,
+            are_notifications_failing: false,
+        }
     }
 }
 
@@ -85,16 +94,32 @@ impl Headline {
         Some(Self { words: joined([Some(problems), Some(counts)]), is_alarm })
     }
 
+    /// Returns the length of the list of problems.
+    #[doc(hidden)] // internal
+    pub fn count_problems(model: &Model) -> usize {
+        let Some(overview) = model.overview() else { return 0 };
+        let Attention { names, machines, conditions, are_notifications_failing, .. } = &model.attention;
+        let has_dead_letters = model.outbox().is_some_and(|outbox| outbox.set_aside > 0);
+        let of_server = [outage(model, overview).is_some(), has_dead_letters, *are_notifications_failing];
+        let troubles = statuses(model, overview);
+
+        of_server.into_iter().filter(|applies| *applies).count()
+            + overview.conditions.keys().filter(|condition| !is_about_machines(**condition)).count()
+            + Trouble::ALL.into_iter().filter(|kind| troubles.iter().any(|(_, trouble)| trouble == kind)).count()
+            + names.iter().flatten().chain(machines).count()
+            + conditions
+    }
+
     /// Returns the line's problems, which may be empty, and its counts.
     pub fn parts(model: &Model) -> Option<(String, String)> {
         let overview = model.overview()?;
         let injected = u64::try_from(overview.faults.len()).unwrap_or(u64::MAX);
         let injected = (injected > 0).then(|| format!("{} injected", counted(injected, "fault")));
-        let names = match model.attention.names {
-            None => Some("State of the names unknown".to_owned()),
-            Some(0) => None,
-            Some(1) => Some("1 name needs attention".to_owned()),
-            Some(count) => Some(format!("{count} names need attention")),
+        let names = match model.attention.names.as_deref() {
+            None => Some("State of the artifacts unknown".to_owned()),
+            Some([]) => None,
+            Some([only]) => Some(format!("{} needs attention", printable(only))),
+            Some(several) => Some(format!("{} artifacts need attention", several.len())),
         };
         let judged = model.attention.machines.iter().cloned().map(Some);
         let unavailable = Some(joined(judged.chain([unavailable_peers(model, overview)]))).filter(|it| !it.is_empty());
@@ -336,9 +361,9 @@ mod tests {
         fleet.emit(Event::ConditionRaised { condition: Condition::RolloutFailed, detail: String::new() });
         let expected = alarm("2 machines are failing, 1 offline, 1 stopped · 3 of 5 machines online · 1 file");
         assert_eq!(Headline::of(&fleet.model), expected);
-        let attention = Attention { names: Some(2), covers_reports: true, ..Attention::default() };
+        let attention = Attention { names: Some(vec![String::new(); 2]), covers_reports: true, ..Attention::default() };
         fleet.model.set_attention(Attention { are_notifications_failing: true, ..attention });
-        let problems = "Notifications failing · 2 names need attention · 1 machine is offline, 1 stopped";
+        let problems = "Notifications failing · 2 artifacts need attention · 1 machine is offline, 1 stopped";
         assert_eq!(Headline::parts(&fleet.model).unwrap().0, problems);
     }
 }

@@ -1,9 +1,8 @@
 //! Says who keeps a change waiting, and what an admin can do about that machine.
 
-use grapevine_control::wire::wait::{Wait, WaitReason, Waiter};
+use grapevine_control::wire::wait::{Complication, Wait, WaitReason};
 use shared::format::printable;
 
-use super::named;
 use crate::model::headline::capitalised;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +25,7 @@ impl Remedy {
             | WaitReason::Outdated
             | WaitReason::Reconnecting
             | WaitReason::Configuration
+            | WaitReason::NoMachine
             | WaitReason::Other => &[],
         }
     }
@@ -57,15 +57,16 @@ impl Remedy {
     }
 }
 
-/// Like [`Wait::describe`], without the commands.
+/// Explains a wait. It names no command, because the page offers each [`Remedy`] as a button.
 pub fn describe(wait: &Wait) -> String {
-    let cause = match wait.reason {
-        WaitReason::Unhealthy => "unhealthy machines go first",
-        WaitReason::Unconfirmed => "no recent health check has passed",
-        WaitReason::Drained => "drained",
-        WaitReason::Offline => "not online, and possibly out of service",
-        WaitReason::Failed | WaitReason::Halted => "a change has failed there",
-        _ => return capitalised(&wait.describe(Waiter::Release, |command, _| command)),
+    let advice = match wait.complication {
+        Some(Complication::SharedServiceName) => {
+            ". It deploys other artifacts. If it is another environment, hold it and rename its service."
+        }
+        Some(Complication::MutualFailure) => {
+            ". A hold lets another machine try the fix, with one more instance out of service."
+        }
+        Some(Complication::Other) | None => "",
     };
-    format!("Blocked by {} ({cause})", named(&wait.machines))
+    capitalised(&wait.cause()) + advice
 }

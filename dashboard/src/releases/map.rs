@@ -2,30 +2,28 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, ReleaseState};
-use grapevine_control::wire::verdict::VerdictState;
+use grapevine_control::wire::facts::{ActivityState, HealthState, MachineFacts, OperationKind, OperationState};
+use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, TrialOut};
 use shared::format::printable;
 use shared::ids::PeerId;
 
-use super::label::Label;
 use super::stages::by_name;
 use super::{live_version, named, runs_withdrawn};
 use crate::layout::overlay::{Mark, Overlay, Symbol};
 use crate::layout::status::Status;
 
-const NOT_STARTED: Symbol = Symbol { shape: Status::Unknown, tone: "idle", label: "not started" };
 const BYSTANDER: Symbol = Symbol { shape: Status::Pending, tone: "idle", label: "does not deploy it" };
 
 /// Returns the name to show of `candidates`: one that is changing, or else one that has failed, or else the newest.
 pub fn foremost<'a>(candidates: impl Iterator<Item = &'a ReleaseOut>) -> Option<&'a ReleaseOut> {
     candidates.max_by_key(|release| {
         let is_reverting = release.stages.as_ref().is_some_and(|stages| !stages.reverting.is_empty());
-        // A service's restart makes its other names look as if they were deploying.
-        let is_restarting = release.count(ReleaseState::Deploying) > 0;
+        let state = release.facts.operation.as_ref().filter(|it| it.kind != OperationKind::Restart).map(|it| it.state);
         (
             is_reverting || release.open_stages().is_some(),
-            is_restarting,
-            [VerdictState::Failed, VerdictState::Unhealthy].map(|state| release.verdict.count(state) > 0),
+            state == Some(OperationState::Running),
+            state == Some(OperationState::Failed),
+            release.facts.count(HealthState::Unhealthy) > 0,
             &release.changed_at,
         )
     })
@@ -33,30 +31,37 @@ pub fn foremost<'a>(candidates: impl Iterator<Item = &'a ReleaseOut>) -> Option<
 
 /// Returns a machine's symbol, and whether it is an exception.
 fn symbol(machine: &ReleaseMachine) -> (Symbol, bool) {
-    let label = Label::of(machine);
-    let (shape, tone, is_exception) = match label {
-        Label::Verdict(VerdictState::Failed | VerdictState::Unhealthy)
-        | Label::Step(ReleaseState::Failed)
-        | Label::Reverted
-        | Label::Refused => (Status::Failed, "bad", true),
-        Label::Verdict(VerdictState::Held) => (Status::Frozen, "ink", true),
-        Label::Verdict(VerdictState::Drained) => (Status::Standby, "wait", true),
-        Label::Verdict(VerdictState::Drifted) => (Status::Holding, "wait", true),
-        Label::Verdict(VerdictState::Offline | VerdictState::Stopped) => (Status::Unknown, "idle", true),
-        Label::Starting | Label::Step(ReleaseState::Deploying) => (Status::Announced, "news", true),
-        Label::Step(ReleaseState::Trying) => (Status::Behind, "news", true),
-        Label::Step(ReleaseState::Healthy) => (Status::Holding, "news", false),
-        Label::Step(ReleaseState::Downloading) | Label::Verdict(VerdictState::Blocked) => {
-            (Status::Behind, "wait", false)
+    let facts @ MachineFacts { health, activity, .. } = &machine.facts;
+    let of_health = match health {
+        HealthState::Unhealthy | HealthState::NotResponding => (Status::Failed, "bad", true),
+        HealthState::Offline | HealthState::Stopped => (Status::Unknown, "idle", true),
+        HealthState::Drained => (Status::Standby, "wait", true),
+        HealthState::Starting => (Status::Announced, "news", true),
+        HealthState::NotStarted | HealthState::Unknown => (Status::Unknown, "idle", false),
+        HealthState::Healthy | HealthState::NoCheck if facts.held => return mark(Status::Frozen, "ink", "held"),
+        HealthState::Healthy | HealthState::NoCheck if facts.drifted => {
+            return mark(Status::Holding, "wait", "drifted");
         }
-        Label::Step(ReleaseState::Ready) if machine.live_version.is_none() => return (NOT_STARTED, false),
-        Label::Step(ReleaseState::Ready) if runs_withdrawn(machine) => (Status::Behind, "wait", true),
-        Label::Verdict(VerdictState::Live) | Label::Step(ReleaseState::Live | ReleaseState::Ready) => {
-            (Status::Holding, "good", false)
-        }
-        Label::Verdict(_) | Label::Step(_) => (Status::Unknown, "idle", false),
+        HealthState::Healthy => (Status::Holding, "good", false),
+        HealthState::NoCheck => (Status::Holding, "ink", false),
     };
-    (Symbol { shape, tone, label: label.word() }, is_exception)
+
+    let label = facts.word();
+    let (shape, tone, is_exception) = match activity.state {
+        _ if label == health.word() => of_health,
+        ActivityState::Failed => (Status::Failed, "bad", true),
+        ActivityState::Updating | ActivityState::Reverting => (Status::Announced, "news", true),
+        ActivityState::Soaking => (Status::Behind, "news", true),
+        ActivityState::Passed => (Status::Holding, "news", false),
+        ActivityState::Downloading => (Status::Behind, "wait", false),
+        ActivityState::Waiting if runs_withdrawn(machine) => (Status::Behind, "wait", true),
+        ActivityState::Waiting | ActivityState::None => of_health,
+    };
+    (Symbol { shape, tone, label }, is_exception)
+}
+
+fn mark(shape: Status, tone: &'static str, label: &'static str) -> (Symbol, bool) {
+    (Symbol { shape, tone, label }, true)
 }
 
 /// `peers` are those on the map, except the server. `release` must list all its machines.
@@ -65,16 +70,17 @@ pub fn overlay(release: &ReleaseOut, peers: &[PeerId]) -> Overlay {
     for machine in &release.machines {
         let (symbol, is_exception) = symbol(machine);
         let label = symbol.label;
-        let caption = match Label::of(machine) {
-            Label::Reverted => format!("back on {}", live_version(machine)),
-            Label::Refused => format!("stays on {}", live_version(machine)),
+        let has_left = machine.facts.activity.state == ActivityState::Failed && !machine.runs_candidate;
+        let caption = match machine.trial {
+            Some(TrialOut::Failed) if has_left => format!("back on {}", live_version(machine)),
+            Some(TrialOut::Rejected) if has_left => format!("stays on {}", live_version(machine)),
             _ if is_exception && machine.live_version.is_none() => label.to_owned(),
             _ if is_exception => format!("{} {label}", live_version(machine)),
             _ => live_version(machine),
         };
         overlay.marks.put(machine.id, Mark { symbol, caption, is_exception });
         // The map has its own legend for these.
-        let is_absent = matches!(machine.verdict, VerdictState::Offline | VerdictState::Stopped);
+        let is_absent = matches!(machine.facts.health, HealthState::Offline | HealthState::Stopped);
         if !is_absent && !overlay.legend.contains(&symbol) {
             overlay.legend.push(symbol);
         }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::StagesState;
 use shared::format::printable;
 
-use super::history::{current_outcome, last_good};
-use super::{Tone, status};
+use super::Tone;
+use super::history::current_outcome;
 
 /// A name with its newest versions, newest first.
 pub type NameHistory<'a> = (&'a ReleaseOut, &'a [VersionOut]);
@@ -68,8 +70,9 @@ fn changes_of((release, versions): NameHistory<'_>) -> Vec<Change> {
 
     let mut changes = Vec::new();
     if let Some(stages) = release.open_stages() {
-        let now = status(release);
-        changes.push(candidate(stages.version, &release.changed_at, &release.note, (now.tone, now.marked())));
+        let (tone, word) =
+            if stages.state == StagesState::Paused { (Tone::Wait, "Paused") } else { (Tone::News, "Rolling out") };
+        changes.push(candidate(stages.version, &release.changed_at, &release.note, (tone, word.to_owned())));
     }
     for version @ VersionOut { file, note, aborted, .. } in versions {
         for rollout in aborted {
@@ -83,9 +86,8 @@ fn changes_of((release, versions): NameHistory<'_>) -> Vec<Change> {
     changes
 }
 
-/// Returns the name and version whose rollback undoes the service's latest change. The server adds the rest of a set.
-/// A candidate is not undone this way, but aborted or discarded.
-pub fn rollback_target<'a>(names: &[NameHistory<'a>]) -> Option<(&'a ReleaseOut, u64)> {
-    let (release, versions) = names.iter().max_by_key(|(it, _)| (it.open_stages().is_some(), &it.changed_at))?;
-    if release.stages.is_some() { None } else { Some((release, last_good(versions)?)) }
+/// Returns the name that a service's controls act on: that of its operation, or else the one that changed last.
+pub fn foremost<'a>(facts: &FleetFacts, names: &'a [ReleaseOut]) -> Option<&'a ReleaseOut> {
+    let subject = facts.operation.as_ref().and_then(|operation| operation.subject.as_ref());
+    names.iter().max_by_key(|it| (subject.is_some_and(|subject| subject.id == it.id), &it.changed_at))
 }

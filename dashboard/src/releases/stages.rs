@@ -6,7 +6,7 @@ use grapevine_control::wire::policy::Stage;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 
-use super::{Tone, machine_label, tally};
+use super::{Tone, tally};
 use crate::format::{counted, natural, seconds};
 
 /// Returns the seconds until an RFC 3339 time.
@@ -32,7 +32,7 @@ pub fn by_name(release: &ReleaseOut) -> Vec<&ReleaseMachine> {
 pub fn counts(machines: &[&ReleaseMachine]) -> Vec<(&'static str, u32)> {
     let mut counts = BTreeMap::new();
     for machine in machines {
-        let (state, count) = counts.entry(machine_label(machine)).or_insert((machine.state, 0));
+        let (state, count) = counts.entry(machine.facts.word()).or_insert((machine.state, 0));
         *state = machine.state.min(*state);
         *count += 1;
     }

@@ -1,53 +1,84 @@
 //! Tests of the words, order and stages in which releases are shown.
 
-use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
+use grapevine_control::wire::facts::{
+    ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Operation, OperationKind, OperationState,
+    Subject,
+};
 use grapevine_control::wire::rollout::StagesOut;
-use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
 use grapevine_control::wire::wait::{Wait, WaitReason};
 use serde_json::{Value, json};
 
 use super::*;
 
-/// Returns the release state and the verdict of a machine, given either.
-fn states(word: &str, is_rolling_out: bool) -> (&str, &str) {
-    match word {
-        "unhealthy" => ("failed", word),
-        "stopped" => ("offline", word),
-        "unstarted" | "drifted" => ("live", word),
-        "blocked" => ("ready", word),
-        "failed" | "offline" | "live" => (word, word),
-        _ if is_rolling_out => (word, "rolling_out"),
-        "healthy" => (word, "live"),
-        _ => (word, "changing"),
-    }
+/// Returns the release state and the facts of a machine, given a word for them.
+fn states(word: &str, name: &str, error: Option<String>) -> (&'static str, MachineFacts) {
+    let (state, health, activity) = match word {
+        "unhealthy" => ("failed", HealthState::Unhealthy, ActivityState::None),
+        "failed" => ("failed", HealthState::Healthy, ActivityState::Failed),
+        "offline" => ("offline", HealthState::Offline, ActivityState::None),
+        "stopped" => ("offline", HealthState::Stopped, ActivityState::None),
+        "drained, held" => ("pending", HealthState::Drained, ActivityState::None),
+        "ready" => ("ready", HealthState::Healthy, ActivityState::Waiting),
+        "deploying" => ("deploying", HealthState::Starting, ActivityState::Updating),
+        "trying" => ("trying", HealthState::Healthy, ActivityState::Soaking),
+        "healthy" => ("healthy", HealthState::Healthy, ActivityState::Passed),
+        "live" | "drifted" => ("live", HealthState::Healthy, ActivityState::None),
+        other => panic!("{other}"),
+    };
+    let facts = MachineFacts {
+        health,
+        reason: None,
+        runs: vec![RunningOut { name: format!("ci/{name}"), version: 6, candidate: false }],
+        activity: ActivityOut { error, ..ActivityOut::of(activity) },
+        held: word.ends_with("held"),
+        drifted: word == "drifted",
+    };
+    (state, facts)
 }
 
-/// Adds the verdict, as the server does.
-fn judged(release: ReleaseOut) -> ReleaseOut {
-    let rollout = release.stages.as_ref().map(|stages| match stages.state {
-        StagesState::Aborted => VerdictState::Aborted,
-        StagesState::Paused => VerdictState::Paused,
-        _ => VerdictState::RollingOut,
-    });
-    let machine = release.machines.iter().min_by_key(|it| it.verdict).map(|it| Concerned {
-        id: it.id,
-        name: it.name.clone(),
-        detail: it.error.as_ref().and_then(|error| error.lines().next()).map(str::to_owned),
-    });
-    let versions = release.machines.iter().filter_map(|it| it.live_version).collect();
-    let verdict = Verdict::new(release.machines.iter().map(|it| (it.verdict, it.held)), rollout);
-    ReleaseOut { verdict: Verdict { machine, versions, ..verdict }, ..release }
+/// Adds the summary, in a simpler way than the server.
+fn summed(release: ReleaseOut) -> ReleaseOut {
+    let with = |state| release.machines.iter().filter(move |it| it.facts.activity.state == state);
+    let failed: Vec<_> = with(ActivityState::Failed).map(|it| it.name.clone()).collect();
+    let state = match release.stages.as_ref().map(|stages| stages.state) {
+        Some(StagesState::Aborted) => OperationState::Aborted,
+        Some(StagesState::Paused) => OperationState::Paused,
+        None if !failed.is_empty() => OperationState::Failed,
+        None if with(ActivityState::Waiting).next().is_none() => OperationState::Finished,
+        Some(_) | None => OperationState::Running,
+    };
+
+    let version = release.stages.as_ref().map_or(release.version, |stages| stages.version);
+    let operation = Operation {
+        kind: if release.stages.is_some() { OperationKind::Rollout } else { OperationKind::Update },
+        state,
+        subject: Some(Subject { id: release.id.clone(), name: release.name(), version, restored: None }),
+        stage: release.stages.as_ref().map(|stages| (stages.stage, 4)),
+        done: release.count(ReleaseState::Healthy),
+        total: release.total(),
+        reason: release
+            .stages
+            .as_ref()
+            .map_or_else(|| with(ActivityState::Failed).next()?.error.clone(), |it| it.reason.clone()),
+        failed,
+        ..Operation::default()
+    };
+    let facts = FleetFacts::of(release.machines.iter().map(|it| (it.id, it.name.as_str(), &it.facts)));
+    ReleaseOut { facts: FleetFacts { operation: Some(operation), ..facts }, ..release }
 }
 
 pub(crate) fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str, usize)>) -> ReleaseOut {
-    let counts: BTreeMap<_, _> = machines.iter().map(|(word, count)| (states(word, false).0, *count)).collect();
+    let counts: BTreeMap<_, _> = machines.iter().map(|(word, count)| (states(word, name, None).0, *count)).collect();
     let each = machines.iter().flat_map(|(state, count)| (0..*count).map(move |number| (state, number)));
-    let machine = |(state, number): (&&str, u32)| {
-        let error = (*state == "failed")
-            .then(|| format!("check: {}\noutput {number}", if number == 0 { "odd" } else { "bad" }));
-        let name = format!("{state}-{number}");
-        let (state, verdict) = states(state, stages.is_some());
-        json!({ "id": "ab".repeat(32), "name": name, "state": state, "verdict": verdict, "live_version": 6, "error": error })
+    let machine = |(position, (word, number)): (usize, (&&str, u32))| {
+        let error =
+            (*word == "failed").then(|| format!("check: {}\noutput {number}", if number == 0 { "odd" } else { "bad" }));
+        let (state, facts) = states(word, name, error.clone());
+        json!({
+            "id": format!("{position:064x}"), "name": format!("{word}-{number}"), "state": state, "facts": facts,
+            "live_version": 6, "error": error,
+        })
     };
     let stages = stages.map(|(state, stage)| {
         json!({
@@ -59,9 +90,9 @@ pub(crate) fn release(name: &str, machines: &[(&str, u32)], stages: Option<(&str
     });
     let release = json!({
         "id": name, "owner_id": "ci", "filename": name, "version": 7, "changed_at": "", "note": {}, "stages": stages,
-        "counts": counts, "machines": each.map(machine).collect::<Vec<_>>(),
+        "counts": counts, "machines": each.enumerate().map(machine).collect::<Vec<_>>(),
     });
-    judged(serde_json::from_str(&release.to_string()).unwrap())
+    summed(serde_json::from_str(&release.to_string()).unwrap())
 }
 
 #[test]
@@ -69,37 +100,70 @@ fn names_that_need_attention_come_first_and_say_why() {
     let all = [
         release("a", &[("live", 15), ("offline", 15)], None),
         release("b", &[("healthy", 5), ("ready", 27)], Some(("running", 3))),
-        release("c", &[("downloading", 2), ("live", 1)], None),
-        release("d", &[("healthy", 1), ("ready", 1)], Some(("paused", 2))),
+        release("c", &[("live", 2)], None),
+        release("d", &[("drifted", 1), ("live", 1)], None),
         release("e", &[("failed", 1), ("live", 11)], Some(("aborted", 1))),
-        release("f", &[("failed", 2), ("live", 1)], None),
-        release("g", &[("stopped", 1)], None),
-        release("h", &[("live", 2)], None),
     ];
-    let line = |release: &&ReleaseOut| format!("{} | {}", status(release).marked(), status(release).detail);
+    let lines = |ReleaseOut { facts, .. }: &&ReleaseOut| {
+        [Line::health(facts), Line::runs(facts), Line::operation(facts).unwrap()].map(|line| line.marked()).join(" | ")
+    };
     assert_eq!(
-        matching(&all, "", false).iter().map(line).collect::<Vec<_>>(),
+        matching(&all, "", false).iter().map(lines).collect::<Vec<_>>(),
         [
-            "✕ Aborted; back on v6 | why · failed-0, on v6: check: odd",
-            "✕ v7 failed on 2 of 3 | failed-0, on v6: check: odd",
-            "Live on 15 of 30 machines; 15 offline | offline-0, on v6",
-            "Paused at stage 2 of 4 | passed on 1 of 2 so far · why",
-            "Live on 0 of 1 machine; 1 stopped | stopped-0, on v6",
-            "Rolling out, stage 3 of 4 | passed on 5 of 32 so far · at least 18 min 0 s left",
-            "Downloading v7 | Live on 1 of 3",
-            "✓ Live on 2 of 2 | ",
+            "✓ Healthy on 12 of 12 machines | v6 on 12 | ✕ Rollout of v8: aborted in stage 1 of 4: why",
+            "Healthy on 15 of 30; 15 offline | v6 on 30 | Update to v7: finished",
+            "✓ Healthy on 2 of 2 machines | v6 on 2; 1 drifted | Update to v7: finished",
+            "✓ Healthy on 32 of 32 machines | v6 on 32 | Rollout of v8: stage 3 of 4; passed on 5 of 32",
+            "✓ Healthy on 2 of 2 machines | v6 on 2 | Update to v7: finished",
         ]
     );
-    assert_eq!([matching(&all, "", true).len(), matching(&all, " CI/A", false).len()], [5, 1]);
+    assert_eq!([matching(&all, "", true).len(), matching(&all, " CI/A", false).len()], [3, 1]);
 }
 
 #[test]
-fn drift_needs_attention() {
-    let release = ReleaseOut { drifted: 1, ..release("a", &[("drifted", 1), ("live", 1)], None) };
-    let Status { tone, headline, .. } = status(&release);
-    assert_eq!((tone, headline.as_str()), (Tone::Wait, "Drifted on 1 of 2 machines"));
-    assert!(release.verdict.needs_attention());
-    assert_eq!(release.remark().unwrap(), "drift on 1 machine");
+fn no_zone_hides_the_exceptions_of_another() {
+    let release = release("a", &[("live", 194), ("offline", 6)], None);
+    let mut all: Vec<_> = release.machines.iter().map(machines::Machine::from).collect();
+    for (number, machine) in all.iter_mut().enumerate() {
+        machine.zone = Some(["eu", "us-2", "us-10"][number / 80].parse().unwrap());
+    }
+
+    let describe = |entry: machines::Entry| match entry {
+        machines::Entry::Zone { name, health } => format!("{name}: {}", health.text),
+        machines::Entry::Machine(machine) => machine.name,
+        machines::Entry::Rest { count, .. } => format!("{count} more"),
+    };
+    let rows: Vec<_> = machines::entries(machines::matching(&all, ""), 9).into_iter().map(describe).collect();
+    assert_eq!(
+        rows.join(", "),
+        "us-10: Healthy on 34 of 40; 6 offline, offline-0, offline-1, offline-2, offline-3, offline-4, offline-5, 34 more, \
+         eu: Healthy on 80 of 80 machines, live-0, live-1, live-2, 77 more, \
+         us-2: Healthy on 80 of 80 machines, live-80, live-81, live-82, 77 more"
+    );
+    assert_eq!(["OFFLINE", "v6", "live-19"].map(|search| machines::matching(&all, search).len()), [6, 200, 5]);
+}
+
+#[test]
+fn zone_with_the_worst_machine_comes_first() {
+    let release = release("a", &[("offline", 1), ("unhealthy", 1)], None);
+    let mut all: Vec<_> = release.machines.iter().map(machines::Machine::from).collect();
+    for (machine, zone) in all.iter_mut().zip(["a", "b"]) {
+        machine.zone = Some(zone.parse().unwrap());
+    }
+    assert_eq!(machines::entries(machines::matching(&all, ""), 9)[0].key(), "zone b");
+}
+
+#[test]
+fn only_a_service_of_one_artifact_shares_its_page() {
+    let of = |services: &[&str], name| ReleaseOut {
+        services: services.iter().map(|it| (*it).to_owned()).collect(),
+        ..release(name, &[("live", 1)], None)
+    };
+    let mut lacking = of(&["mail"], "mail");
+    lacking.facts.missing.insert("ci/mail-env".to_owned());
+    let all =
+        [of(&["blog"], "posts"), of(&["shop"], "code"), of(&["shop"], "env"), of(&["web", "worker"], "app"), lacking];
+    assert_eq!(all.iter().filter_map(|it| sole_service(it, &all)).collect::<Vec<_>>(), ["blog"]);
 }
 
 #[test]
@@ -115,10 +179,10 @@ fn machines_are_in_their_stages_and_the_soak_counts_down() {
     assert_eq!(
         boxes.iter().map(|stage| format!("{} | {}", stage.title, stage.detail)).collect::<Vec<_>>(),
         [
-            "✓ 1 machine | 1 failed, 1 healthy",
+            "✓ 1 machine | 1 failed, 1 passed",
             "✓ Pause | ",
-            "25%: 2 soaking, 54 s left | 2 soaking, 1 ready",
-            "100% | 1 ready, 1 offline"
+            "25%: 2 soaking, 54 s left | 2 soaking, 1 waiting",
+            "100% | 1 waiting, 1 offline"
         ]
     );
 }
@@ -147,16 +211,16 @@ fn content_that_ever_failed_is_not_a_good_version() {
     assert_eq!(history::last_good(&history), Some(2));
     let starting = VersionOut { outcome: None, ..history[0].clone() };
     let in_turns = release("a", &[("deploying", 1), ("ready", 1)], None);
-    assert_eq!(history::current_outcome(&starting, &in_turns).1, "Deploying v7 in turns");
+    assert_eq!(history::current_outcome(&starting, &in_turns).1, "Runs on 0 of 2 so far");
     let release = release("a", &[("failed", 2), ("live", 1)], None);
     let outcomes = [0, 1].map(|index| history::current_outcome(&history[index], &release).1);
-    assert_eq!(outcomes, ["✕ v7 failed on 2 of 3", "✕ Failed on 2 of 3"]);
+    assert_eq!(outcomes, ["✕ Failed on 1 of 1", "✕ Failed on 2 of 3"]);
     assert_eq!(
-        [6, 5, 3, 2].map(|target| history::warning(&history, target).unwrap_or_default()),
+        [1, 2, 4, 5].map(|index| history[index].objection.clone().unwrap_or_default()),
         [
-            "v6 failed on 2 machines.",
-            "v5 has the content of v6, which failed on 2 machines.",
-            "v3 has the content of a rollout that was aborted: web failed.",
+            "failed on 2 machines",
+            "has the content of v6, which failed on 2 machines",
+            "has the content of a rollout that was aborted: web failed",
             "",
         ]
     );
@@ -189,10 +253,10 @@ fn abort_says_where_it_stopped_and_calls_the_later_stages_untouched() {
         release.stages = release.stages.map(|stages| StagesOut { healthy: 0, failed: failures, ..stages });
         assert!(extent_of_abort(&release).unwrap().starts_with(expected));
     }
-    assert_eq!(machine_label(&aborted(&[Some(TrialOut::Rejected)], 1).machines[0]), "refused");
-    let release = aborted(&[failed], 5);
+    let mut release = aborted(&[failed], 5);
+    release.machines[0].facts.activity.state = ActivityState::Failed;
     let boxes = stages::boxes(&release, release.stages.as_ref().unwrap(), |_| 0);
-    assert_eq!([&boxes[0].detail, &boxes[3].detail], ["1 reverted", "untouched"]);
+    assert_eq!([&boxes[0].detail, &boxes[3].detail], ["1 failed", "untouched"]);
 }
 
 #[test]
@@ -220,39 +284,13 @@ fn names_of_a_service_are_adjacent() {
 }
 
 #[test]
-fn held_sick_machine_is_unhealthy() {
-    let mut sick = release("a", &[("unhealthy", 1), ("live", 2)], None);
-    sick.machines[0].held = true;
-    let sick = judged(sick);
-    assert_eq!([status(&sick).marked(), Status::of(&sick.verdict).marked()], ["✕ Unhealthy on 1 held machine"; 2]);
-    assert_eq!(machine_label(&sick.machines[0]), "unhealthy");
-}
-
-#[test]
-fn unstarted_service_names_what_it_lacks_and_is_live_nowhere() {
-    let mut release = release("a", &[("unstarted", 30)], None);
-    release.verdict.missing.insert("ci/env".to_owned());
-    assert_eq!(status(&release).headline, "Not started on 30 of 30 machines; it lacks ci/env");
-    assert_eq!(tally(&overall_counts(&release)), "30 not started");
-    assert_eq!(map::lines(&release), ["30 not started on v6"]);
-}
-
-#[test]
-fn promoted_candidate_is_live_before_its_machines_report_the_version() {
-    let mut release = release("a", &[("healthy", 5)], None);
-    release.machines[0].runs_candidate = true;
-    assert_eq!(status(&release).marked(), "✓ Live on 5 of 5");
-    assert_eq!(tally(&overall_counts(&release)), "5 live");
-    assert_eq!(map::lines(&release), ["5 live on v6"]);
-}
-
-#[test]
-fn blocked_rollout_names_the_machines_and_promises_no_time() {
-    let mut release = release("a", &[("blocked", 2)], Some(("running", 1)));
+fn blocked_rollout_names_its_machines_once() {
+    let mut facts = release("a", &[("ready", 2)], Some(("running", 1))).facts;
     let machines = ["web-10", "web-2"].map(str::to_owned).into();
-    release.verdict.wait = Some(Wait { reason: WaitReason::Drained, machines });
-    assert_eq!(status(&release).headline, "Blocked at stage 1 of 4");
-    assert_eq!(status(&release).explanation(), "Blocked by web-2, web-10 (drained) · passed on 0 of 2 so far");
+    let wait = Some(Wait { reason: WaitReason::Drained, machines, complication: None });
+    facts.operation = facts.operation.map(|it| Operation { state: OperationState::Blocked, wait, ..it });
+    assert_eq!(Line::operation(&facts).unwrap().text, "Rollout of v8: blocked by web-2, web-10 (drained)");
+    assert_eq!(Line::operation_above_details(&facts, false).unwrap().text, "Rollout of v8: blocked");
 }
 
 #[test]
@@ -270,18 +308,16 @@ fn set_is_one_entry_of_the_history_and_is_rolled_back_as_one() {
     let cert = release("cert", &[("live", 1)], None);
     let key = release("key", &[("failed", 1)], None);
 
+    let keys = keys.map(|version| VersionOut { outcome: Some(Outcome { failed: 1, ..Outcome::default() }), ..version });
     let changes = services::history(&[(&cert, &certs), (&key, &keys)]);
     let sizes: Vec<_> = changes.iter().map(|it| (it.at.as_str(), it.members.len())).collect();
     assert_eq!(sizes, [("4", 2), ("3", 2), ("2", 1), ("1", 1)]);
     assert_eq!(changes[0].outcome.0, Tone::Bad);
 
-    assert_eq!(history::undone_sets(&certs, 5).unwrap(), "This undoes a set: ci/key also returns to v5.");
-    assert_eq!(history::undone_sets(&certs, 7), None);
-    assert!(history::undone_sets(&certs, 2).unwrap().starts_with("Any names"));
-
     let open = release("key", &[("ready", 1)], Some(("running", 1)));
-    assert_eq!(services::rollback_target(&[(&cert, &certs)]), Some((&cert, 5)));
-    assert_eq!(services::rollback_target(&[(&open, &keys), (&cert, &certs)]), None);
+    let names = [open.clone(), ReleaseOut { changed_at: "later".to_owned(), ..cert }];
+    assert_eq!(services::foremost(&open.facts, &names), Some(&names[0]));
+    assert_eq!(services::foremost(&FleetFacts::default(), &names), Some(&names[1]));
 }
 
 #[test]
@@ -297,7 +333,7 @@ fn large_fleet_is_grouped_by_zone_and_only_its_exceptions_are_named() {
         let state = shared::wire::event::PeerState::Remote;
         graph.topology.peers.push((machine.id, number.into(), state, machine.name.clone()));
     }
-    assert_eq!(map::lines(&release), ["eu: failed-0 failed on v6 · 99 live on v6", "us: 100 live on v6"]);
+    assert_eq!(map::lines(&release), ["eu: failed-0 failed on v6 · 99 healthy on v6", "us: 100 healthy on v6"]);
     let peers: Vec<_> = graph.topology.peers.iter().map(|(id, ..)| *id).collect();
     let mut scene = Scene::default();
     scene.overlay = map::overlay(&release, &peers);

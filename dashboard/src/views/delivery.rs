@@ -34,8 +34,8 @@ pub fn table(rows: Option<AnyView>, has_machines: bool) -> AnyView {
 }
 
 pub fn row(machine: &DeliveryMachine, size_bytes: u64) -> AnyView {
-    let message = machine.error.as_ref().unwrap_or(&machine.detail);
-    let (reason, output) = message.split_once('\n').unwrap_or((message, ""));
+    let message = machine.error.clone().unwrap_or_else(|| machine.explanation());
+    let (reason, output) = message.split_once('\n').unwrap_or((&message, ""));
     let output = output.trim_end().lines().map(printable).collect::<Vec<_>>().join("\n");
     let progress = machine.held_bytes.filter(|_| machine.state == RolloutState::Fetching).map(|held| {
         let percent = format::percent(held, size_bytes).to_string();
@@ -44,7 +44,7 @@ pub fn row(machine: &DeliveryMachine, size_bytes: u64) -> AnyView {
     view! {
         <tr data-state=machine.state.to_string()>
             <th scope="row"><a class="name" href=route::machine(&machine.id)>{printable(&machine.name)}</a></th>
-            <td><span class="state-mark">{machine.state.to_string()}</span></td>
+            <td><span class="state-mark">{machine.word()}</span></td>
             <td class="reason">
                 {printable(reason)}
                 {progress}

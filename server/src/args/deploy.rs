@@ -25,7 +25,7 @@ mod url_check;
 use crate::args::system_users::{group_id, user_id};
 
 const KEYS: &str = "name, path, labels, after, check, reload, health, ready, drain, undrain, canary, timeout, shared, \
-                    hard-links, owner, group and mode";
+                    hard-links, renew-times, owner, group and mode";
 const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 const AS_LIST: &str = r#"write the command as a list, such as ["nginx", "-t"]"#;
 const ONLY_IN_FLEET: &str = "a selector works only in the fleet configuration; see `config-from`";
@@ -168,15 +168,27 @@ impl<'a> Reader<'a> {
             Ok(()) => std::path::absolute(executable::locate(&path).unwrap_or(path)).map_err(|it| it.to_string())?,
             Err(ProgramError::NotFound | ProgramError::Interpreter(_)) if self.existence == Existence::Optional => path,
             Err(ProgramError::HasArguments) => return Err(AS_LIST.to_owned()),
+            Err(error @ ProgramError::NotFound) if path.components().count() == 1 => {
+                let dirs = std::env::var("PATH").unwrap_or_default();
+                return Err(format!("{}: {error} in the PATH {dirs}", path.display()));
+            }
             Err(error) => return Err(format!("{}: {error}", path.display())),
         };
         Ok(Program { path: located, args })
     }
 
     fn health(self, value: &Value) -> Result<HealthCheck, String> {
-        let first = items(value).first().and_then(|first| string(first).ok());
-        let is_url = value.is_table() || first.is_some_and(|text| text.contains("://") && !text.contains(' '));
+        let first = items(value).first().and_then(|first| text_of(first).ok());
+        let is_url = value.is_table() || first.is_some_and(|text| url_check::is_meant(&text));
         if is_url { url_check::parse(value) } else { self.command(value).map(HealthCheck::Command) }
+    }
+
+    fn drain(self, value: &Value) -> Result<Program, String> {
+        let port = items(value).first().and_then(|first| text_of(first).ok()?.rsplit(':').next()?.parse::<u16>().ok());
+        match port {
+            Some(port) => Err(format!("write a port as `drain = {{ port = {port} }}`, in a [[peer.service]] table")),
+            None => self.command(value),
+        }
     }
 
     fn commands(self, table: &mut Table) -> Result<Commands, String> {
@@ -186,7 +198,7 @@ impl<'a> Reader<'a> {
             reload: field(table, "reload", |value| self.command(value))?,
             health: field(table, "health", |value| self.health(value))?,
             ready: field(table, "ready", |value| self.health(value))?,
-            drain: field(table, "drain", |value| self.command(value))?,
+            drain: field(table, "drain", |value| self.drain(value))?,
             undrain: field(table, "undrain", |value| self.command(value))?,
             is_canary: field(table, "canary", canary)?.unwrap_or(false),
             timeout: field(table, "timeout", timeout)?.unwrap_or(DEFAULT_TIMEOUT),
@@ -206,6 +218,7 @@ impl<'a> Reader<'a> {
         let check = field(&mut table, "check", |value| self.command(value))?;
         let shared = field(&mut table, "shared", shared_paths)?.unwrap_or_default();
         let has_hard_links = field(&mut table, "hard-links", boolean)?.unwrap_or(false);
+        let keeps_times = field(&mut table, "renew-times", boolean)? == Some(false);
         let attributes = Attributes {
             uid: field(&mut table, "owner", |value| id_of(value, user_id as fn(&str) -> _))?,
             gid: field(&mut table, "group", |value| id_of(value, group_id))?,
@@ -219,6 +232,7 @@ impl<'a> Reader<'a> {
         Ok(Target {
             shared,
             has_hard_links,
+            keeps_times,
             health,
             ready,
             drain,
@@ -415,6 +429,17 @@ mod tests {
             (r#"drain = ["true"]"#, "a deployment needs both drain and undrain"),
             (r#"health = "ftp://host/""#, "health: expected one http:// or https:// URL"),
             (r#"health = "http://host:x/""#, "health: invalid URL"),
+            ("drain = 8080", "drain: write a port as `drain = { port = 8080 }`"),
+            (r#"drain = ":80""#, "drain: write a port as `drain = { port = 80 }`"),
+            (r#"ready = "localhost:8080/ready""#, "ready: write a whole URL, such as"),
+            (r#"ready = "[::1]/ready""#, "ready: write a whole URL, such as"),
+            (r#"health = "localhost/up""#, "health: write a whole URL, such as"),
+            ("health = 8080", "health: write a whole URL, such as"),
+            (r#"health = "bin/check""#, "health: /"),
+            (
+                r#"health = { url = "http://a", headers = { Host = "bü.example" } }"#,
+                "health: headers: host: use only ASCII",
+            ),
             ("check = []", "check: expected a command"),
             (r#"check = ["/absent"]"#, "check: /absent: program not found"),
             (r#"group = "absent-group""#, "group: \"absent-group\" does not exist"),

@@ -100,7 +100,7 @@ pub struct Remove {
 /// Arguments of `grapevine history`.
 #[derive(Debug, Clone, Args)]
 pub struct History {
-    /// Name whose versions to list or, for an admin or a viewer, `OWNER/NAME`.
+    /// Artifact or service whose versions to list. Admins and viewers can give any `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_HISTORY_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -117,9 +117,16 @@ pub struct Rollback {
     /// and differs from the latest.
     #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_ROLLBACK_TO")]
     pub to: Option<Version>,
-    /// Restart all machines at once, instead of in turns under the policy.
+    /// Version or candidate to leave. If it has been rolled back already, follow that rollback. If a push has replaced
+    /// it, refuse.
+    #[arg(long, value_name = "N", value_parser = version, conflicts_with = "to")]
+    pub from: Option<Version>,
+    /// Restart all machines at once, instead of in turns under the policy. Hurries an unfinished rollback.
     #[arg(long, env = "GRAPEVINE_ROLLBACK_NOW")]
     pub now: bool,
+    /// Do not ask before skipping a version, or restoring one that was rolled back.
+    #[arg(short, long, env = "GRAPEVINE_ROLLBACK_YES")]
+    pub yes: bool,
     #[command(flatten)]
     pub waiting: WaitFlags,
     #[command(flatten)]

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::HeaderName;
 use clap::{ArgAction, Args, value_parser};
+use grapevine_api::middleware::cors::AllowedOrigin;
 use grapevine_api::notify::ReceiverUrl;
 use grapevine_api::public_url::{AllowedHost, BasePath};
 use grapevine_base::flag_values::{duration, path, size_in};
@@ -124,6 +125,16 @@ pub struct Serve {
         help_heading = "Reverse proxy"
     )]
     pub allowed_host: Vec<AllowedHost>,
+    /// Origin whose pages may use the API (CORS), such as `https://shop.example` (repeatable). Their requests are
+    /// authenticated by token, never by cookie or `--user-header`.
+    #[arg(
+        long,
+        value_name = "ORIGIN",
+        env = "GRAPEVINE_ALLOWED_ORIGIN",
+        value_delimiter = ',',
+        help_heading = "Reverse proxy"
+    )]
+    pub allowed_origin: Vec<AllowedOrigin>,
     /// Path prefix under which a reverse proxy exposes the server, e.g. /grapevine. Requests are accepted with or
     /// without the prefix.
     #[arg(long, value_name = "PATH", default_value_t, env = "GRAPEVINE_BASE_PATH", help_heading = "Reverse proxy")]

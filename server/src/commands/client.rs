@@ -1,12 +1,14 @@
 //! The commands that connect to a running server.
 
+use std::io::Write as _;
+
 use anyhow::Context as _;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_client::error::ClientError;
 use grapevine_client::wait::Wait;
 use grapevine_client::wait::verdict::Terms;
 use grapevine_client::watch::Style;
-use grapevine_client::{machines, republish, trace, watch};
+use grapevine_client::{facts, machines, republish, trace, watch};
 use grapevine_control::wire::turn::HoldIn;
 
 use crate::args::machines::{MachineAction, MachineName, Machines};
@@ -14,7 +16,7 @@ use crate::args::republish::Republish;
 use crate::args::status::Status;
 use crate::args::trace::Trace;
 use crate::args::watch::Watch;
-use crate::commands::connection::{classify_order, client, follow};
+use crate::commands::connection::{classify_order, client, follow, remark};
 use crate::commands::{BadInput, load_trust_roots, operate};
 use crate::output::Output;
 
@@ -45,10 +47,18 @@ pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
     {
         let mut subject = wait.find(file, matches, version.map(|version| version.0)).await.map_err(classify)?;
         follow(&wait, &mut subject).await?;
-        (wait.verdict(&subject), subject.print(json, &mut out))
+        let printed = subject.print(json, &mut out).and_then(|()| out.flush());
+        if !json && let Some(facts) = wait.facts(&subject).await {
+            remark(facts::summary(&subject.delivery.filename, &facts));
+        }
+        (wait.verdict(&subject), printed)
     } else {
         let listing = wait.follow_all(matches.as_deref()).await?;
-        (wait.verdict_of_all(&listing), listing.print(json, &mut out))
+        let printed = listing.print(json, &mut out).and_then(|()| out.flush());
+        if !json {
+            remark(listing.exceptions());
+        }
+        (wait.verdict_of_all(&listing), printed)
     };
     // A closed pipe normally means status 0, which must not hide the verdict.
     verdict?;

@@ -33,8 +33,6 @@ pub(super) async fn stop_signal() {
 
 /// Waits, and shows a rollout's progress on standard error. A signal during a rollout says that the rollout continues.
 pub(super) async fn follow(wait: &Wait<'_>, subject: &mut Subject) -> anyhow::Result<()> {
-    // Standard error may be closed.
-    let show = |line: &str| drop(writeln!(io::stderr(), "{line}"));
     let is_staged = subject.delivery.stages.is_some();
     let abort = Hint::for_name("rollout abort", &subject.delivery.owner_id, &subject.delivery.filename);
     tokio::select! {
@@ -43,8 +41,14 @@ pub(super) async fn follow(wait: &Wait<'_>, subject: &mut Subject) -> anyhow::Re
         () = stop_signal(), if is_staged => {
             Err(anyhow!("the rollout continues, and {abort} ends it").context(Verdict::Interrupted))
         }
-        followed = wait.follow(subject, show) => Ok(followed?),
+        followed = wait.follow(subject) => Ok(followed?),
     }
+}
+
+/// Prints lines that add to a result. Scripts read standard output, so these go to standard error.
+pub(super) fn remark(lines: impl IntoIterator<Item = String>) {
+    // Standard error may be closed.
+    lines.into_iter().for_each(|line| drop(writeln!(io::stderr(), "{line}")));
 }
 
 pub(super) fn session(flags: &NameFlags) -> anyhow::Result<Session> {

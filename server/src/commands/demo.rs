@@ -21,7 +21,8 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
 use grapevine_control::wire::policy::{Policy, Stage};
 use grapevine_deploy::deploy::target::{HealthCheck, Service, Target, UrlOptions};
-use grapevine_deploy::deploy::{Deployer, Deployment, Options};
+use grapevine_deploy::deploy::{Deployer, Deployment, Options, Program};
+use grapevine_deploy::hook::executable;
 use grapevine_p2p::peer::listener::bind;
 use grapevine_p2p::supervisor::Supervisor;
 use grapevine_p2p::supervisor::workload::Workload;
@@ -84,12 +85,15 @@ impl Workload for Demo {
         listener::start(socket, site::router(path.clone(), self.allowed_hosts.clone()), Limits::default(), None, tasks);
         let name = format!("{OWNER}/{NAME}").parse().map_err(io::Error::other)?;
         let attributes = Attributes::default();
-        let deployment = Deployment { name, path, check: None, reload: None, timeout: START_TIMEOUT, attributes };
+        // The site follows its symlink. Only a service with a `reload` can be restarted.
+        let reload = executable::locate(Path::new("true")).map(|path| Program { path, args: Vec::new() });
+        let deployment =
+            Deployment { name, path, check: None, reload: reload.clone(), timeout: START_TIMEOUT, attributes };
         let stages = vec![Stage::Machines(1), Stage::Percent(50), Stage::ALL];
         let policy = Policy { stages, max_parallel: 2, soak_ms: SOAK_MS, ..Policy::default() };
         let target = Target {
             health: Some(HealthCheck::Url(format!("http://{address}/{HEALTH_FILE}"), UrlOptions::default())),
-            service: Some(Service { name: NAME.to_owned(), policy: Some(policy), reload: None, stop: None }),
+            service: Some(Service { name: NAME.to_owned(), policy: Some(policy), reload, stop: None }),
             ..deployment.into()
         };
         Ok((machine, Deployer::spawn(vec![target], self.options.clone(), tasks)))

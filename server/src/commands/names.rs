@@ -1,28 +1,33 @@
-//! `grapevine push`, `pull`, `ls`, `rm`, `history`, `diff`, `promote` and `rollback`.
+//! `grapevine push`, `pull`, `ls`, `rm`, `history`, `diff` and `promote`.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
+use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::releases::print_diff;
 use grapevine_client::publish::{Session, print};
 use grapevine_client::push_request::PushRequest;
-use grapevine_client::rollout;
 use grapevine_client::wait::verdict::{Terms, Verdict};
 use grapevine_client::wait::{Subject, Wait};
+use grapevine_client::{facts, rollout, services};
 use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::publication::{PublishOut, PushReport};
 use grapevine_control::wire::releases::DryRunReport;
 use grapevine_tree::pack::ScanOptions;
+use shared::format::printable;
 use shared::wire::labels::Labels;
+use shared::wire::rest::FileOut;
 use tracing::warn;
 
-use crate::args::names::{Diff, History, List, Promote, Pull, Remove, Rollback, WaitFlags};
+use crate::args::names::{Diff, History, List, Promote, Pull, Remove, WaitFlags};
 use crate::args::push::Push;
 use crate::commands::bad_flag;
-use crate::commands::connection::{address, classify, follow, session, stop_signal};
+use crate::commands::connection::{address, classify, follow, remark, session, stop_signal};
 use crate::output::Output;
 
 pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
@@ -62,6 +67,9 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
     let published =
         if others.is_empty() { session.publish(request).await } else { session.publish_set(request, others).await };
     let published = published.map_err(classify)?;
+    if flags.now {
+        warn_of_unhurried(&session, &published.file).await;
+    }
     report_pushed(&session, published, &waiting, common.json).await
 }
 
@@ -110,6 +118,13 @@ pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Resul
     Ok(if common.json { print::json(&diff, &mut out) } else { print_diff(&name, &diff, as_patch, &mut out) }?)
 }
 
+/// The change has been ordered, so a failed request only costs the warning.
+pub(super) async fn warn_of_unhurried(session: &Session, file: &FileOut) {
+    if let Ok(Some(release)) = session.release(file).await {
+        services::warn_of_unhurried(&release.unhurried);
+    }
+}
+
 /// Links to the dashboard, and reports a version or the rollout that has begun instead.
 async fn report_pushed(
     session: &Session,
@@ -120,6 +135,9 @@ async fn report_pushed(
     if !json && let Some(page) = session.page(&published.file).await {
         // Standard error may be closed.
         drop(writeln!(io::stderr(), "dashboard: {page}"));
+        if let Ok(Some(release)) = session.release(&published.file).await {
+            services::warn_of_groups(&release.groups);
+        }
     }
     if let Some(stages) = &published.stages {
         for note in rollout::unstaged(stages).as_deref().into_iter().chain(rollout::old_server(stages)) {
@@ -134,14 +152,8 @@ async fn report_pushed(
     report(session, published, None, waiting, json).await
 }
 
-pub(super) async fn roll_back(Rollback { name, to, now, waiting, common }: Rollback) -> anyhow::Result<()> {
-    let (session, name) = address(&common, name, Access::Existing).await?;
-    let (published, restored) = session.restore(&name, to.map(|version| version.0), now).await.map_err(classify)?;
-    report(&session, published, Some(restored), &waiting, common.json).await
-}
-
 /// Prints a publication, after waiting for its machines if requested.
-async fn report(
+pub(super) async fn report(
     session: &Session,
     mut published: PublishOut,
     restored: Option<u64>,
@@ -176,6 +188,9 @@ async fn report(
     if is_delivery && verdict.is_ok() {
         verdict = follow_companions(&wait, &mut published.with, &mut companions).await;
     }
+    let facts = if limit.is_some() && !json { wait.facts(&subject).await } else { None };
+    let health = facts.filter(FleetFacts::has_trouble).map(|it| facts::health(&published.file.filename, &it));
+
     let mut out = Output::default();
     let printed = if json {
         // A script needs the version that was published, even if the wait has failed.
@@ -190,6 +205,8 @@ async fn report(
     } else {
         Ok(())
     };
+    let printed = printed.and_then(|()| out.flush());
+    remark(health);
     // A closed pipe normally means status 0, which must not hide the verdict.
     verdict?;
     Ok(printed?)
@@ -217,7 +234,7 @@ async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {
     if counts.failed == 0 || counts.done > 0 || *version == 1 || *superseded {
         return;
     }
-    let rollback = Hint::for_name("rollback", owner_id, filename);
+    let rollback = Hint::rollback(owner_id, filename, *version);
     let prevention = match session.client.policy(id).await {
         // Machines that are still pending wait for turns, so the name's service has a policy.
         Ok(None) if counts.pending == 0 => {
@@ -253,7 +270,9 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
             }
             Ok(files) => {
                 let files = session.with_duplicates(files, prefix).await?;
-                return Ok(print::own_names(&files, &deployed, &mut out)?);
+                print::own_names(&files, &deployed, &mut out).and_then(|()| out.flush())?;
+                remark(deployed.exceptions(files.iter().map(|file| file.id.as_str())));
+                return Ok(());
             }
             // The JSON of all owners' files has other fields, so a script must ask for it.
             Err(error) if !common.json && session.client.lacks_user(&error).await => {}
@@ -272,7 +291,9 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
         files.dedup_by_key(|file| (file.owner_id.clone(), file.filename.clone()));
         return Ok(print::json(&files, &mut out)?);
     }
-    Ok(print::all_names(&files, &deployed, &mut out)?)
+    print::all_names(&files, &deployed, &mut out).and_then(|()| out.flush())?;
+    remark(deployed.exceptions(files.iter().map(|file| file.id.as_str())));
+    Ok(())
 }
 
 pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()> {
@@ -284,13 +305,41 @@ pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
     let session = session(&common)?;
-    let versions = session.clone().versions(name.clone()).await.map_err(classify)?;
-    if let Some(latest) = versions.first().filter(|_| !common.json)
-        && let Some(version) = session.candidate_version(&latest.file.id).await
-    {
-        let [status, diff] = ["status", "diff"].map(|command| Hint::client(command).operand(name.as_str()));
-        warn!("v{version} is being rolled out in stages; see {status} and {diff}");
-    }
+    let histories = histories(&session, name).await.map_err(classify)?;
     let mut out = Output::default();
-    Ok(if common.json { print::json(&versions, &mut out) } else { print::versions(&versions, &mut out) }?)
+    if common.json {
+        let mut versions: Vec<_> = histories.iter().flat_map(|(_, versions)| versions).collect();
+        if histories.len() > 1 {
+            versions.sort_by(|one, other| other.file.updated_at.cmp(&one.file.updated_at));
+        }
+        return Ok(print::json(&versions, &mut out)?);
+    }
+
+    for (index, (name, versions)) in histories.iter().enumerate() {
+        if let Some(latest) = versions.first()
+            && let Some(version) = session.candidate_version(&latest.file.id).await
+        {
+            let [status, diff] = ["status", "diff"].map(|command| Hint::client(command).operand(name.as_str()));
+            warn!("v{version} is being rolled out in stages; see {status} and {diff}");
+        }
+        if histories.len() > 1 {
+            writeln!(out, "{}{}:", if index > 0 { "\n" } else { "" }, printable(name.as_str()))?;
+        }
+        print::versions(versions, &mut out)?;
+    }
+    Ok(())
+}
+
+/// Returns the versions of an artifact or, if there is none with this name, those of each artifact of the service.
+async fn histories(session: &Session, name: Name) -> Result<Vec<(Name, Vec<VersionOut>)>, PublishError> {
+    let unknown = match session.clone().versions(name.clone()).await {
+        Err(error) if error.is_bad_input() => error,
+        found => return Ok(vec![(name, found?)]),
+    };
+
+    let mut histories = Vec::new();
+    for name in session.names_of_service(name.as_str()).await {
+        histories.push((name.clone(), session.clone().versions(name).await?));
+    }
+    if histories.is_empty() { Err(unknown) } else { Ok(histories) }
 }

@@ -53,9 +53,7 @@ pub(super) async fn run(
     let tasks = Tasks::default();
     let reloads = Reloads::listen(config_file)?;
     let data_dir = flags.data_dir.as_deref();
-    if let Some(dir) = data_dir.filter(|dir| dir.join(CATALOGUE_FILE).exists()) {
-        return Err(BadInput::Servers(dir.display().to_string()).into());
-    }
+    refuse_catalogue(&flags)?;
     let host = Host { data_dir: flags.data_dir.clone(), export_dir: flags.contents.export.clone(), https: None };
     let monitor = service::start_monitor("peer", &flags.ops, host, &tasks).await?;
     // Only the operations listener reads this hub, for the membership's conditions.
@@ -76,7 +74,8 @@ pub(super) async fn run(
         Some(dir) => start_exporter(&flags.contents, flags.contents.export_links, dir, &tasks).await?,
         None => None,
     };
-    let deployer = deployments::start(&flags, &cluster, reloads, &tasks)?;
+    let deploying = Tasks::default();
+    let deployer = deployments::start(&flags, &cluster, reloads, &deploying)?;
     let policy = policy(&flags, deployer.as_deref());
     let depot = SharedBlobs::default();
     depot.zoning().set(flags.zone.clone());
@@ -116,9 +115,16 @@ pub(super) async fn run(
         never = report_readiness => never,
     };
     service::report_stopping(&monitor);
+    // A service that is soaking returns its slot now, which the peer must still report.
+    deploying.shut_down(SHUTDOWN_TIMEOUT).await;
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)
+}
+
+fn refuse_catalogue(flags: &Peer) -> Result<(), BadInput> {
+    let of_server = flags.data_dir.as_deref().filter(|dir| dir.join(CATALOGUE_FILE).exists());
+    of_server.map_or(Ok(()), |dir| Err(BadInput::Servers(dir.display().to_string())))
 }
 
 fn peer_config(flags: &Peer, cluster: Cluster, transfer: Option<TransferConfig>) -> PeerConfig {

@@ -182,6 +182,7 @@ fn http_config(flags: &Serve, limits: Limits, uses_tls: bool, bound: SocketAddr)
         warn!("--downloads {} has no {INSTALLER}; copy the files of `make dist` there", directory.display());
     }
     let config = HttpConfig::new(flags.max_upload_bytes, flags.host, flags.allowed_host.clone())
+        .with_origins(&flags.allowed_origin)
         .under(flags.base_path.clone())
         .with_limits(limits)
         .behind(Proxies::new(flags.trusted_proxy.clone(), flags.user_header.clone()))

@@ -302,7 +302,7 @@ pub mod names {
         to: Option<Version>,
         waiting: WaitFlags,
         common: NameFlags,
-    } without { now });
+    } without { from, now, yes });
 }
 
 pub mod peer {
@@ -407,7 +407,7 @@ pub mod serve {
         authorities: CaFlags,
         overlay: OverlayFlags,
         limits: LimitFlags,
-    } without { zone, notify, downloads, demo });
+    } without { zone, notify, downloads, demo, allowed_origin });
 
     impl Released<Box<current::Serve>> for Box<Serve> {
         fn into_current(self) -> Box<current::Serve> {

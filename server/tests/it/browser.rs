@@ -1,6 +1,7 @@
 //! End-to-end tests of the dashboard in a real browser.
 
 mod broker;
+mod cross_origin;
 mod demo;
 pub(crate) mod directories;
 mod faults;
@@ -84,6 +85,7 @@ async fn upload_propagates_while_peers_join_and_leave() {
     browser.wait_for_text("file-way", "6 of 6 machines done").await;
 
     assert_eq!(time().await, first_time, "a later peer must not change the time of the delivery");
+    browser.wait_for_text("file-way", "after it was stored, apart from 1 that joined later").await;
 
     // When a button disappears, its replacement gets the focus.
     browser.click("[data-testid='peer-row'][data-state='up'] [data-testid='peer-leave']").await;

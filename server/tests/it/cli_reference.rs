@@ -8,7 +8,7 @@ use clap::builder::StyledStr;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use server::args::{Cli, help};
 
-const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 cargo test -p server --test it cli_reference";
+const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 make test ARGS=cli_reference";
 
 const INTRODUCTION: &str = "Each argument can also come from an environment variable or a TOML file, as \
 [Configuration](CONFIGURATION.md) describes.\n`--config` itself has no key. That of a positional argument is its name in \

@@ -27,7 +27,8 @@ fn arguments(line: &str) -> Option<Vec<String>> {
     let value = |word: &str| match word {
         "HOST:PORT" => "127.0.0.1:9001".to_owned(),
         "INVITATION" | "gv1.…" => INVITATION.to_owned(),
-        _ if word.contains('$') => "value".to_owned(),
+        // The shell's value is unknown here. A digit is valid as a name, a path and a number.
+        _ if word.contains('$') => "1".to_owned(),
         _ => word.trim_end_matches(')').to_owned(),
     };
     let own = words[start..].iter().take_while(|word| !word.starts_with(['|', '&', '>', '<']));

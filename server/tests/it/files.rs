@@ -203,6 +203,11 @@ async fn bad_input_gets_specific_errors_and_stores_nothing() {
     let long = "x".repeat(1025);
     assert_problem(post().multipart(form("uploaded", &long, "x")).send().await.unwrap(), 422, "invalid").await;
     assert_problem(post().body("x").send().await.unwrap(), 415, "unsupported-media-type").await;
+    for content_type in ["multipart/form-data", "Multipart/Form-Data; charset=utf-8", "multipart/form-data; boundary="]
+    {
+        let refusal = post().header("content-type", content_type).body("x").send().await.unwrap().text().await.unwrap();
+        assert!(refusal.contains("no valid boundary; do not set that header"), "{content_type}: {refusal}");
+    }
     let broken = post().header("content-type", "multipart/form-data; boundary=b").body("--b\r\nnonsense");
     assert_problem(broken.send().await.unwrap(), 400, "broken-body").await;
     let endless = format!("--b\r\nx: {}", "y".repeat(500_000));

@@ -20,6 +20,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("address", "127.0.0.1:9"),
     ("advertise", "127.0.0.1:9"),
     ("allowed-host", "other.example"),
+    ("allowed-origin", "https://other.example"),
     ("amqp-url", "amqp://me:secret@other.example:5673/%2f"),
     ("backup", "authority.backup"),
     ("base-path", "/other"),
@@ -125,6 +126,8 @@ const COMPANIONS: &[(&str, [&str; 2])] = &[
 ];
 /// A configuration file cannot include another one.
 const NOT_IN_A_FILE: &str = "config";
+/// A version that a job has left in the environment must not choose what a later rollback undoes.
+const WITHOUT_VARIABLE: &str = "rollback --from";
 const YES: [&str; 6] = ["1", "true", "yes", "on", "TRUE", "On"];
 const NO: [&str; 5] = ["0", "false", "no", "off", "No"];
 
@@ -228,7 +231,7 @@ fn collect(command: &clap::Command, args: &[String], flags: &mut Vec<Flag>) {
             })
         };
         let required: Vec<Flag> = own().filter(|flag| flag.arg.is_required_set()).collect();
-        flags.extend(own().map(|mut flag| {
+        flags.extend(own().filter(|flag| flag.full_name() != WITHOUT_VARIABLE).map(|mut flag| {
             let after = required.iter().skip_while(|other| other.name() != flag.name()).skip(1);
             let after = after.filter(|other| flag.arg.is_positional() && other.arg.is_positional());
             flag.later = after.map(|other| (other.variable().to_owned(), other.sample())).collect();

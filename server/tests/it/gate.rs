@@ -246,7 +246,7 @@ pub(crate) async fn limit_holds_while_a_host_is_killed(first: &mut Fleet, second
     first.server.kill();
     let survivor = Workspace::new(second);
     let status = || Outcome::from(survivor.command("status site").output().unwrap()).stdout;
-    let refusal = format!("a change is in progress on {holder}");
+    let refusal = format!("waiting for {holder}");
     // Machines with the same reason share a row.
     let refuses_both = |row: &str| row.contains(&refusal) && MACHINES.iter().all(|name| row.contains(name));
     eventually("the other host refuses both requests", async || status().lines().any(refuses_both)).await;
@@ -305,7 +305,7 @@ mod slow {
 
         shop.workspace.write("crash-one", "");
         let report = shop.workspace.expect(1, "rollback site --to 1 --wait 1m").stdout;
-        assert!(report.contains("1 failed, 2 pending"), "{report}");
+        assert!(report.contains("1 failed, 2 waiting"), "{report}");
         shop.assert_one_machine_restarted();
         shop.workspace.run("rollback site --to 2 --wait 1m");
 
@@ -451,7 +451,7 @@ mod slow {
         eventually("it is offline", async || has_row(shop.status(), "offline")).await;
         shop.remove(&format!("{name}/.site.releases/state.json"));
         shop.restart_in_real_time(other);
-        eventually("it waits for a turn", async || has_row(shop.status(), "turn")).await;
+        eventually("it waits for a turn", async || has_row(shop.status(), "waiting for")).await;
         assert_eq!(shop.workspace.read("reloads"), "");
 
         shop.remove("slow");

@@ -24,6 +24,7 @@ use tempfile::TempDir;
 
 use crate::support::app::App;
 
+mod incidents;
 mod rollouts;
 mod secrets;
 mod shop;

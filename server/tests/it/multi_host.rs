@@ -34,6 +34,7 @@ use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::fleet_configuration::published::configuration_is_pushed_staged_and_rolled_back;
 use crate::gate::limit_holds_while_a_host_is_killed;
+use crate::incidents::repeated_rollback_never_restores_the_bad_release_unasked;
 use crate::operate::orders_outlast_their_host;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
 use crate::services::names_of_a_service_share_one_limit;
@@ -355,6 +356,12 @@ mod slow {
         let storage = Storage::new();
         let [mut a, b] = storage.two_hosts(&[]);
         orders_outlast_their_host(&mut a, &b).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn repeated_rollback_continues_the_first_on_shared_storage() {
+        let storage = Storage::new();
+        repeated_rollback_never_restores_the_bad_release_unasked(&storage.first_host(&[])).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -1,13 +1,15 @@
 //! The OpenAPI document and the self-contained pages served with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::prerequisites::missing;
 use reqwest::Method;
+use reqwest::redirect::Policy;
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -52,7 +54,7 @@ async fn references_resolve_and_errors_have_schemas() {
     for reference in text.split("\"$ref\":\"#").skip(1).filter_map(|rest| rest.split('"').next()) {
         assert!(api.pointer(reference).is_some(), "unresolved reference {reference}");
     }
-    let distinct: std::collections::BTreeSet<_> = ids.iter().collect();
+    let distinct: BTreeSet<_> = ids.iter().collect();
     assert_eq!(distinct.len(), ids.len(), "{ids:?}");
 }
 
@@ -67,6 +69,81 @@ async fn every_documented_operation_is_routed() {
             let text = app.request(method.clone(), &path).send().await.unwrap().text().await.unwrap();
             assert!(!text.contains("no-such-page") && !text.contains("method-not-allowed"), "{method} {path}: {text}");
         }
+    }
+}
+
+/// Sends right and wrong requests to each operation. Returns those whose status the document omits.
+async fn undocumented_statuses(fleet: &Fleet, file: &str, token: &str) -> BTreeSet<String> {
+    let api: Value = fleet.get("/openapi.json").await;
+    let paths = api["paths"].as_object().unwrap().iter();
+    let operations = paths.flat_map(|(path, item)| item.as_object().unwrap().iter().map(move |it| (path, it)));
+    let mut operations: Vec<_> = operations.collect();
+    // The other requests need the file.
+    operations.sort_by_key(|(_, (method, _))| *method == "delete");
+
+    let client = reqwest::Client::builder().redirect(Policy::none()).build().unwrap();
+    let bearer = format!("Bearer {token}");
+    let mut omitted = BTreeSet::new();
+    for (path, (method, operation)) in operations {
+        let url = |id: &str, other: &str| {
+            let part = |part: &'_ str| match part {
+                "{id}" => id.to_owned(),
+                _ if part.starts_with('{') => other.to_owned(),
+                _ => part.to_owned(),
+            };
+            format!("{}{}", fleet.url, path.split('/').map(part).collect::<Vec<_>>().join("/"))
+        };
+        let anonymous = |url: String| client.request(method.to_uppercase().parse().unwrap(), url);
+        let signed = |url| anonymous(url).header("authorization", &bearer);
+        let request = |url| signed(url).header("x-user-id", "alice");
+        let valid = || url(file, "notes");
+        let json = |body: &'static str| request(valid()).header("content-type", "application/json").body(body);
+
+        let requests = [
+            anonymous(valid()),
+            anonymous(valid()).header("authorization", "Basic YTpi").header("x-user-id", "bob"),
+            signed(valid()).header("x-user-id", "x".repeat(200)),
+            request(url("absent", "absent")),
+            request(url("%FF", "%FF")),
+            request(url("%00", "%00")),
+            request(valid() + "?limit=x&version=x&now=x&after=%00"),
+            request(valid()).header("host", "other.example"),
+            request(valid()).header("origin", "https://other.example"),
+            request(valid()).header("if-match", "\"9\""),
+            request(valid()).header("if-match", "unquoted"),
+            request(valid()).header("if-none-match", "*"),
+            request(valid()).header("range", "bytes=99-"),
+            request(valid()).header("content-encoding", "gzip").body("x"),
+            json("{"),
+            json("[1]"),
+            json("{}"),
+            request(url(file, "abort")),
+            request(valid()),
+        ];
+        for (number, request) in requests.into_iter().enumerate() {
+            let status = request.send().await.unwrap().status();
+            if operation["responses"][status.as_str()].is_null() {
+                omitted.insert(format!("{method} {path}: {} for request {number}", status.as_str()));
+            }
+        }
+    }
+    omitted
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_status_that_a_route_returns_is_documented() {
+    for has_accounts in [false, true] {
+        let fleet = Fleet::open(1, &["--downloads", "."]);
+        let file = fleet.upload("notes", b"text").await;
+        let mut token = String::new();
+        if has_accounts {
+            let data_dir = fleet.server.dir().display();
+            Workspace::offline().run(&format!("user add alice --role admin --data-dir {data_dir}"));
+            token = Workspace::offline().run(&format!("token create alice --data-dir {data_dir}"));
+        }
+
+        let omitted = undocumented_statuses(&fleet, &file.id, token.trim()).await;
+        assert!(omitted.is_empty(), "{omitted:#?}");
     }
 }
 

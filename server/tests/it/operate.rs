@@ -13,9 +13,12 @@ use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::prerequisites::{program, require};
 use grapevine_testbed::process::{timers_divided_by, write_script};
 use grapevine_testbed::process_group::ProcessGroup;
+use grapevine_testbed::proxy::{Interruption, Proxy};
 use grapevine_testbed::wait::eventually;
+use reqwest::Method;
 use serde_json::json;
-use tokio::task::JoinSet;
+use tokio::runtime::Handle;
+use tokio::task::{JoinSet, block_in_place};
 
 const MACHINES: [&str; 3] = ["web-1", "web-2", "web-3"];
 const PUSH: &str = "push cert --with key=key --wait 1m";
@@ -299,8 +302,8 @@ mod slow {
         // The drain keeps every machine from taking the first two.
         site.workspace.run("machines drain web-3 --wait 1m");
         site.workspace.run("rollback cert");
-        site.workspace.run("rollback cert");
-        site.expect(0, "rollback cert", "key v5: published the content that belongs with cert v3");
+        site.workspace.run("rollback cert --from 3");
+        site.expect(0, "rollback cert --from 4", "key v5: published the content that belongs with cert v3");
 
         site.workspace.run("machines undrain web-3 --wait 1m");
         site.workspace.run("status --service shop --wait 1m");
@@ -324,8 +327,8 @@ mod slow {
         site.expect(3, "machines drain web-2 --wait 1s", "machines undrain web-1");
         site.workspace.run("machines undrain web-2 --wait 1m");
         assert!(!site.workspace.path("web-2/drained").exists());
-        site.expect(1, "status --service shop", "live on 2 of 3");
-        site.wait_for_status("drained, offline").await;
+        site.expect(1, "status --service shop", "healthy on 2 of 3; 1 drained");
+        site.wait_for_status("last seen").await;
         site.expect(3, "status cert --wait 3s", "2 of 3 machines done, 1 drained\n  web-1  drained");
         site.workspace.run("status --service shop --min 2 --wait 1m");
 
@@ -348,17 +351,17 @@ mod slow {
         let fleet = Fleet::open(0, &[]);
         let site = Site::open(&fleet).await;
         site.workspace.write("web-3/sick", "");
-        site.wait_for_status("unhealthy on 1 of 3 machines").await;
+        site.wait_for_status("healthy on 2 of 3; 1 unhealthy").await;
         for text in ["failed on web-3", "repair the service there"] {
             site.expect(1, "restart shop --wait 1m", text);
             assert_eq!(site.take_reloads(), ["web-3"]);
         }
-        site.wait_for_status("a restart is waiting: blocked by a failed change on web-3").await;
+        site.wait_for_status("restart: failed on web-3").await;
 
         site.workspace.run("machines hold web-3");
         site.workspace.run("status --service shop --min 2 --wait 1m");
         assert_eq!(site.take_reloads().len(), 2);
-        site.expect(1, "status shop", "unhealthy on 1 held machine");
+        site.expect(1, "status shop", "healthy on 2 of 3; 1 unhealthy");
     }
 
     #[tokio::test]
@@ -366,7 +369,7 @@ mod slow {
         let fleet = Fleet::open(0, &[]);
         let site = Site::open(&fleet).await;
         site.workspace.write("web-3/sick", "");
-        site.wait_for_status("unhealthy on 1 of 3 machines").await;
+        site.wait_for_status("healthy on 2 of 3; 1 unhealthy").await;
         site.workspace.run("machines drain web-1");
         site.wait_for_status("unhealthy machines go first: web-3").await;
         site.expect(3, "machines drain web-1 --wait 1s", "waiting to drain");
@@ -399,7 +402,7 @@ mod slow {
         let workspace = &site.workspace;
         site.issue();
         workspace.run("push cert --wait 1m");
-        site.expect(1, "status shop", "not started on 3 of 3 machines; it lacks alice/key");
+        site.expect(1, "status shop", "3 not started; it lacks alice/key");
         site.expect(1, "status", "it lacks alice/key");
         workspace.refuses(PUSH, "key has no version");
 
@@ -418,6 +421,23 @@ mod slow {
 
         let service: ServiceStatus = workspace.json("status --service shop");
         assert!(service.names.iter().all(|it| it.version == Some(1)) && site.take_reloads().is_empty());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn set_wins_although_another_push_has_replaced_one_of_its_uploads() {
+        let fleet = Fleet::open(0, &[]);
+        let site = Site::open(&fleet).await;
+        let proxy = Proxy::start(fleet.port);
+        let pair = site.issue();
+
+        let rival = fleet.request(Method::PUT, "/names/key?for_set=true").body("another key");
+        let replace =
+            || block_in_place(|| Handle::current().block_on(rival.send())).unwrap().error_for_status().unwrap();
+        let interruption = proxy.interrupt("POST /sets", Interruption::Pause(1));
+        let outcome = site.workspace.run_interrupted(PUSH, interruption, || drop(replace()));
+
+        assert!(outcome.status == Some(0) && outcome.stderr.contains("replaced the upload of key"), "{outcome:?}");
+        site.assert_restarted_once_with(&pair);
     }
 
     #[tokio::test]

@@ -117,7 +117,7 @@ async fn serve(fleet: &Fleet, count: usize, tables: &[(&str, &str, &str)]) -> Si
 pub(crate) async fn names_of_a_service_share_one_limit(fleet: &Fleet) {
     let site = serve(fleet, 3, &[CODE, ENV]).await;
     let report = site.push("env", "bad", " --wait 1m", 1);
-    assert!(report.contains("1 failed, 2 pending"), "{report}");
+    assert!(report.contains("1 failed, 2 waiting"), "{report}");
     assert_eq!(site.take_reloads(), ["env bad", "code one"], "a first version that fails");
 
     site.push("env", "red", " --wait 1m", 0);
@@ -135,7 +135,7 @@ async fn configuration_that_breaks_the_service_fails_at_one_machine() {
     site.push("env", "bad", "", 0);
     let report = site.define(&[CODE, ENV], 1);
     assert!(
-        report.contains("1 failed, 2 pending") && report.contains("alice/env fails in the running service"),
+        report.contains("1 failed, 2 waiting") && report.contains("alice/env fails in the running service"),
         "{report}"
     );
     assert_eq!(site.take_reloads(), ["env bad", "code one"]);
@@ -320,8 +320,7 @@ mod slow {
 
         site.push("env", "bad", " --wait 1m", 1);
         site.push("code", "two", "", 0);
-        site.wait_for_status("code", "web-1, web-2  fetching  waiting until the latest push of alice/env is live")
-            .await;
+        site.wait_for_status("code", "web-1, web-2  waiting  waiting until the latest push of alice/env is live").await;
         site.push("env", "blue", "", 0);
         site.wait_for_status("code", "1 of 2 machines done").await;
         site.workspace.run("rollout resume env");

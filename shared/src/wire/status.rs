@@ -71,8 +71,23 @@ pub struct MachineInfo {
 }
 
 /// A hash of an owner and a name, so that every deployment fits in one frame however long the names are.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameKey(pub(super) [u8; 16]);
+
+/// The order of the bytes. A listing looks up millions of keys, and the derived comparison calls `memcmp` for each.
+impl Ord for NameKey {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for NameKey {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl NameKey {
     /// `name` must be in Unicode normalisation form C.

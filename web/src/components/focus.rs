@@ -69,5 +69,10 @@ fn document() -> Option<Document> {
     web_sys::window()?.document()
 }
 
+/// Focuses the element with this ID once it has been rendered.
+pub(crate) fn soon(id: &'static str) {
+    leptos::prelude::request_animation_frame(|| by_id(id).iter().for_each(focus_without_scroll));
+}
+
 #[doc(hidden)]
 pub use crate::released::aliases::components_focus::*;

@@ -17,6 +17,7 @@ use leptos::html::Canvas;
 use leptos::leptos_dom::helpers::{AnimationFrameRequestHandle, request_animation_frame_with_handle};
 use leptos::prelude::*;
 use shared::ids::PeerId;
+use shared::wire::event::PeerState;
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::Closure;
 use web_sys::{CanvasRenderingContext2d, HtmlCanvasElement, MediaQueryList, ResizeObserver};
@@ -166,10 +167,12 @@ fn legend(graph: Memo<Graph>, overlay: RwSignal<Overlay>) -> impl IntoView {
         let graph = graph.read();
         let overlay = overlay.read();
         let statuses = graph.legend().into_iter().filter(|status| !overlay.covers(*status)).map(Symbol::from);
-        let has_remote = graph.topology.peers.iter().any(|(_, _, state, _)| !state.is_ours());
-        (overlay.legend.iter().copied().chain(statuses).collect::<Vec<_>>(), has_remote)
+        let marked = graph.topology.peers.iter().map(|(_, _, state, _)| *state).filter(|it| *it != PeerState::Origin);
+        let kinds = [true, false].map(|is_local| marked.clone().any(|state| state.is_ours() == is_local));
+        (overlay.legend.iter().copied().chain(statuses).collect::<Vec<_>>(), kinds)
     });
-    let items = dynamic(move || shown.with(|(symbols, is_remote)| views::legend::symbols(symbols, *is_remote)));
+    let items =
+        dynamic(move || shown.with(|(symbols, [local, remote])| views::legend::symbols(symbols, *local, *remote)));
     view! { <ul class="legend" aria-label="Legend" data-testid="legend">{items}<li class="link">"gossip link"</li></ul> }
 }
 

@@ -12,7 +12,10 @@ use crate::components::focus;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::components::user_switch::user_field;
 use crate::session::{self, Session};
-use crate::{lookups, user};
+use crate::{lookups, rest, tasks, user};
+
+const NO_UPGRADE: &str = "The server responds, but its WebSocket does not open. A proxy in between must forward the Upgrade \
+                          and Connection headers.";
 
 #[component]
 pub fn Header(session: Session) -> impl IntoView {
@@ -86,7 +89,11 @@ fn heading(session: Session) -> impl IntoView {
     };
     let problems = move || parts.get().map(|(problems, _)| problems).unwrap_or_default();
     let counts = text(move || parts.get().map_or_else(|| "Grapevine".to_owned(), |(_, counts)| counts));
+    let count = memo(move || session.model.with(Headline::count_problems));
     view! {
+        <a class="problem-count" href=PROBLEMS data-testid="problem-count" hidden=flag(move || count.get() == 0)>
+            {text(move || format::counted(count.get() as u64, "problem"))}
+        </a>
         <h1 data-testid="headline">
             {text(lead)}
             <span hidden=flag(move || problems().is_empty())>
@@ -97,15 +104,32 @@ fn heading(session: Session) -> impl IntoView {
     }
 }
 
+/// Returns whether the server has answered a plain request after each of the last two attempts to open the first stream. One
+/// answer is not enough, because the server may just have started.
+fn track_http(session: Session, is_waiting: Memo<bool>) -> Memo<bool> {
+    let answers = RwSignal::new(0_u8);
+    effect(move || {
+        if is_waiting.get() && session.heard_ms().is_none() {
+            tasks::spawn(async move {
+                let has_answered = rest::fleet::identity().await.is_ok();
+                answers.try_update(|count| *count = if has_answered { count.saturating_add(1) } else { 0 });
+            });
+        }
+    });
+    memo(move || answers.get() >= 2)
+}
+
 /// A banner that reports a lost connection and the age of the displayed data.
 #[component]
 fn Stale(session: Session) -> impl IntoView {
     let is_waiting = memo(move || matches!(session.connection.get(), Connection::Waiting { .. }));
+    let is_responding = track_http(session, is_waiting);
     let message = move || match (session.heard_ms(), session.age_s.get()) {
         (Some(last_frame_ms), Some(age_s)) => {
             let (clock, ago) = (format::clock(last_frame_ms, session::utc_offset_min()), format::seconds(age_s));
             format!("Connection lost. Showing data from {}, {ago} ago.", format::whole_seconds(&clock))
         }
+        _ if is_responding.get() => NO_UPGRADE.to_owned(),
         _ => "Cannot reach the server.".to_owned(),
     };
     let retried = StoredValue::new(false);

@@ -72,6 +72,7 @@ pub fn Live(
     let hides_inspector = flag(move || ripple.with(Option::is_none) || session.model.with(Model::is_a_peers));
     let pipeline = dynamic(move || session.model.with(views::status::pipeline));
     view! {
+        {use_context().map(|controls| demo_controls(session, controls))}
         <div class="stage">
             {findings.zip(use_context()).map(|(findings, panel)| release_panel(session, findings, panel))}
             <div class="picture">
@@ -91,7 +92,6 @@ pub fn Live(
         </div>
         <div class="side">
             <div class="panels">
-                {use_context().map(|controls| demo_controls(session, controls))}
                 <Uploading session=session uploads=uploads />
             </div>
             <Peers session=session />
@@ -103,8 +103,12 @@ pub fn Live(
 
 fn demo_controls(session: Session, DemoControls(loader): DemoControls) -> AnyView {
     let has_demo = memo(user::has_demo);
-    part(move || has_demo.get().then(|| view! { <Later session=session is_shown=flag(|| true) fetch=loader /> }))
-        .into_any()
+    part(move || {
+        has_demo.get().then(
+            || view! { <div class="demo-place"><Later session=session is_shown=flag(|| true) fetch=loader /></div> },
+        )
+    })
+    .into_any()
 }
 
 fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): ReleasePanel) -> AnyView {
@@ -114,7 +118,7 @@ fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): Rel
         |model: &Model| model.overview().is_some_and(|it| it.machines().any(|(_, machine)| !machine.local));
     let is_needed =
         memo(move || session.tab() == Some(Tab::Live) && (has_releases() || session.model.with(has_remote)));
-    view! { <div hidden=flag(move || !has_releases())><Later session=session is_shown=flag(move || is_needed.get()) fetch=loader /></div> }
+    view! { <div class="on-map-place" hidden=flag(move || !has_releases() || session.view().has_rings)><Later session=session is_shown=flag(move || is_needed.get()) fetch=loader /></div> }
         .into_any()
 }
 

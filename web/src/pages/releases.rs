@@ -5,12 +5,14 @@ mod changes;
 mod history;
 pub(crate) mod map;
 mod name;
+mod operation;
+mod overview;
 mod policy;
 mod problems;
 mod service;
 mod state;
 
-use dashboard::releases::{matching, services};
+use dashboard::releases::{matching, services, sole_service};
 use dashboard::route::ReleasesRoute;
 use dashboard::views;
 use grapevine_control::wire::release_status::ReleaseOut;
@@ -40,10 +42,18 @@ pub(crate) fn view(session: Session) -> AnyView {
     let file = memo(move || match route.get()? {
         ReleasesRoute::Name(file) => Some(file),
         ReleasesRoute::Named(name) => all.map(|all| all.iter().find(|it| it.name() == name)?.id.parse().ok())?,
+        ReleasesRoute::Service(name) => {
+            let is_whole =
+                |all: &[ReleaseOut], it: &ReleaseOut| it.services.contains(&name) && sole_service(it, all).is_some();
+            all.map(|all| all.iter().find(|it| is_whole(all, it))?.id.parse().ok())?
+        }
         _ => None,
     });
     let shows_problems = memo(move || route.get() == Some(ReleasesRoute::Problems));
+    // Which page a service has depends on its names.
+    let is_known = move || all.map(|_| ()).is_some() || all.has_error();
     let service = memo(move || if let ReleasesRoute::Service(name) = route.get()? { Some(name) } else { None });
+    let of_several = move || if is_known() && file.with(Option::is_none) { service.get() } else { None };
     // The list also resolves a name, and shows in its place until then.
     let is_listed = memo(move || !shows_problems.get() && file.with(Option::is_none) && service.with(Option::is_none));
 
@@ -62,8 +72,8 @@ pub(crate) fn view(session: Session) -> AnyView {
     view! {
         {uploads.tray(None, "content")}
         <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all, declared)}</div>
-        {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, &file))}
-        {rows(move || Vec::from_iter(service.get()), String::clone, move |name| service::page(session, all, &name))}
+        {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, all, &file))}
+        {rows(move || Vec::from_iter(of_several()), String::clone, move |name| service::page(session, all, &name))}
         {part(move || shows_problems.get().then(|| problems::page(session, findings)))}
     }
     .into_any()
@@ -72,19 +82,21 @@ pub(crate) fn view(session: Session) -> AnyView {
 #[derive(PartialEq)]
 enum Entry {
     Service(String),
-    Name(Box<ReleaseOut>),
+    /// With the service that has no other name.
+    Name(Box<ReleaseOut>, Option<String>),
 }
 
 /// Puts each service before its names, which are adjacent in `names`.
-fn entries<'a>(names: impl Iterator<Item = &'a ReleaseOut>) -> Vec<(String, Entry)> {
+fn entries<'a>(names: impl Iterator<Item = &'a ReleaseOut>, all: &[ReleaseOut]) -> Vec<(String, Entry)> {
     let mut entries = Vec::new();
     let mut previous = None;
     for release @ ReleaseOut { services, .. } in names {
-        if previous.replace(services) != Some(services) {
+        let sole = sole_service(release, all).cloned();
+        if previous.replace(services) != Some(services) && sole.is_none() {
             entries
                 .extend(services.iter().map(|name| (format!("{name} of {services:?}"), Entry::Service(name.clone()))));
         }
-        entries.push((release.id.clone(), Entry::Name(Box::new(release.clone()))));
+        entries.push((release.id.clone(), Entry::Name(Box::new(release.clone()), sole)));
     }
     entries
 }
@@ -112,7 +124,7 @@ fn list(
     let total = memo(move || all.map(|all| matching(all, &search.get(), only_attention.get()).len()).unwrap_or(0));
     let choice = move |label: &'static str, wanted: bool| {
         let count =
-            move || all.map(|all| all.iter().filter(|it| !wanted || it.verdict.needs_attention()).count()).unwrap_or(0);
+            move || all.map(|all| all.iter().filter(|it| !wanted || it.facts.needs_attention()).count()).unwrap_or(0);
         let pressed = text(move || (only_attention.get() == wanted).to_string());
         view! {
             <button type="button" aria-pressed=pressed on:click=click(move |_| only_attention.set(wanted))>
@@ -126,17 +138,17 @@ fn list(
         let mut rows = matching(all, &search.get(), only_attention.get());
         order.apply(&mut rows, |release| release.id.clone());
         services::gather(&mut rows);
-        unpublished().into_iter().chain(entries(rows.into_iter().take(limit.get()))).collect()
+        unpublished().into_iter().chain(entries(rows.into_iter().take(limit.get()), all)).collect()
     };
     // Heartbeats keep the age current.
     let second = memo(move || session.model.with(|_| now_ms() / 1000));
     let row = move |entry: &Entry| match entry {
         Entry::Service(name) => declared.or_default(|all| {
-            views::releases::service_row(name, all.iter().find(|it| it.name == *name).map(|it| &it.verdict))
+            views::releases::service_row(name, all.iter().find(|it| it.name == *name).map(|it| &it.facts))
         }),
-        Entry::Name(release) => {
+        Entry::Name(release, service) => {
             second.track();
-            views::releases::row(release, age_s)
+            views::releases::row(release, service.as_ref(), age_s)
         }
     };
     let table = views::releases::table(keyed(move || all.or_default(entries), row));

@@ -1,33 +1,20 @@
-//! Leads from a verdict to its remedy: the machine at fault, or the actions that free a blocked change.
+//! The actions that free a blocked change.
 
 use dashboard::api::RestError;
 use dashboard::releases::blockage::{Remedy, describe};
-use dashboard::route;
-use grapevine_control::wire::verdict::Verdict;
 use grapevine_control::wire::wait::Wait;
 use leptos::prelude::*;
 use shared::format::printable;
 
 use crate::components::confirm::confirmed;
-use crate::components::reactive::{flag, memo, part, rows, text};
+use crate::components::reactive::{flag, rows, text};
 use crate::session::Session;
 use crate::{rest, tasks, user};
-
-pub(super) fn of_verdict(session: Session, verdict: Memo<Option<Verdict>>) -> AnyView {
-    let link = move || {
-        let machine = verdict.get().filter(|it| it.state.is_about_machines())?.machine?;
-        let label = format!("View {}", printable(&machine.name));
-        Some(
-            view! { <p class="deeds"><a class="button" data-testid="concerned" href=route::machine(&machine.id)>{label}</a></p> },
-        )
-    };
-    (part(link), of_wait(session, memo(move || verdict.get()?.wait))).into_any()
-}
 
 /// Offers the remedies for the first machine. Another one's appear once that no longer blocks the change.
 pub(super) fn of_wait(session: Session, wait: Memo<Option<Wait>>) -> AnyView {
     let offers = move || {
-        let Wait { reason, machines } = wait.get()?;
+        let Wait { reason, machines, .. } = wait.get()?;
         let machine = machines.first()?;
         user::permissions()
             .admin

@@ -2,8 +2,9 @@
 
 use dashboard::api::RestError;
 use dashboard::format::counted;
-use dashboard::releases::{history, named, qualified, rollout_warning};
+use dashboard::releases::{named, qualified, rollout_warning};
 use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
 use leptos::prelude::*;
 use shared::ids::UserId;
 
@@ -17,29 +18,25 @@ use crate::{rest, tasks};
 
 pub(crate) const CANCEL_ID: &str = "rollback-cancel";
 
-/// Asks whether to publish the content of version `to` of the file `id` again. The server refuses if the name changes after
-/// the question has appeared. `close` learns whether the user has agreed.
+/// Asks whether to publish the content of version `to` of the file `id` again, by default that of the server's plan. The
+/// server refuses if the name has changed since that plan. `close` learns whether the user has agreed.
 pub(crate) fn confirmation(
     session: Session,
     (user, id): (UserId, String),
-    to: u64,
+    to: Option<u64>,
     close: impl Fn(bool) + Copy + Send + 'static,
 ) -> AnyView {
-    let release = Fetched::<ReleaseOut>::new();
-    let objection = RwSignal::new(String::new());
-    let sets = StoredValue::new(None);
+    let planned = Fetched::<(ReleaseOut, RollbackPlan)>::new();
     let user = StoredValue::new(user);
-    RequestScope::new().run(async move {
-        let versions = rest::releases::history(&user.get_value(), &id).await;
-        sets.set_value(history::undone_sets(versions.as_ref().map(|it| it.items.as_slice()).unwrap_or_default(), to));
-        objection.set(match versions {
-            Ok(versions) => history::warning(&versions.items, to).unwrap_or_default(),
-            Err(error) => format!("Could not check whether v{to} has failed: {error}."),
-        });
-        release.set(rest::releases::get(&id).await);
-    });
+    RequestScope::new().run(async move { planned.set(fetch(&user.get_value(), &id, to).await) });
     on_escape(move || close(false));
-    let ask = move |shown: &ReleaseOut| {
+
+    let ask = move |(shown, plan): &(ReleaseOut, RollbackPlan)| {
+        if let Some(reason) = obstacle(plan) {
+            return view! { <p role="status">{reason}</p> }.into_any();
+        }
+
+        let to = plan.to;
         let question = question(shown, to);
         let confirm = |alone: bool| {
             let shown = shown.clone();
@@ -52,24 +49,55 @@ pub(crate) fn confirmation(
         };
         let together = confirm(false);
         let alone = confirm(true);
-        let sets = sets.get_value();
-        let is_single = sets.is_none();
+        let objection = plan.warnings().iter().map(|text| sentence(text)).collect::<Vec<_>>().join(" ");
+        let others: Vec<_> = plan.with.iter().map(RollbackMember::describe).collect();
+        let is_single = others.is_empty();
+        let sets = (!is_single).then(|| format!("This undoes a set: {}.", others.join("; ")));
         view! {
-            <p><strong data-tone="bad" role="alert">{text(move || objection.get())}</strong>" "{question}" "<strong>{sets}</strong></p>
+            <p><strong data-tone="bad" role="alert">{objection}</strong>" "{question}" "<strong>{sets}</strong></p>
             <button type="button" class="danger" data-testid="roll-back-confirm" aria-disabled=text(move || session.stale.get().to_string()) on:click=together>
                 "Roll back"
             </button>
             <button type="button" hidden=is_single on:click=alone>"Roll back only this name"</button>
         }
+        .into_any()
     };
     view! {
         <div class="inline" role="group" aria-label="Confirm" data-testid="rollback">
-            {part(move || release.status("this name"))}
-            {part(move || release.map(ask))}
+            {part(move || planned.status("this name"))}
+            {part(move || planned.map(ask))}
             <button type="button" class="quiet" id=CANCEL_ID on:click=click(move |_| close(false))>"Cancel"</button>
         </div>
     }
     .into_any()
+}
+
+async fn fetch(user: &UserId, id: &str, to: Option<u64>) -> Result<(ReleaseOut, RollbackPlan), RestError> {
+    let plan = rest::versions::rollback_plan(user, id, to).await?;
+    let release = rest::releases::get(id).await?;
+    // The request's preconditions must be those of the plan, which is the older of the two.
+    let changed_at = plan.changed_at.clone().unwrap_or_default();
+    Ok((ReleaseOut { version: plan.latest, changed_at, ..release }, plan))
+}
+
+/// Says why the plan publishes nothing, if so.
+fn obstacle(RollbackPlan { action, to, .. }: &RollbackPlan) -> Option<String> {
+    Some(match action {
+        RollbackAction::Publish => return None,
+        RollbackAction::Join => format!("The machines are already returning to v{to}."),
+        RollbackAction::NoEarlierVersion => "No earlier version is retained.".to_owned(),
+        RollbackAction::NoGoodVersion => {
+            "No earlier version is known to be good. Choose one in the history.".to_owned()
+        }
+        RollbackAction::Discard | RollbackAction::Past | RollbackAction::NotCurrent => {
+            "The name has changed in the meantime. Look at it again.".to_owned()
+        }
+    })
+}
+
+/// A version keeps its lower-case letter.
+fn sentence(phrase: &str) -> String {
+    phrase.strip_prefix("skipping").map_or_else(|| format!("{phrase}."), |rest| format!("Skipping{rest}."))
 }
 
 fn question(release: &ReleaseOut, to: u64) -> String {

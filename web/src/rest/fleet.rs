@@ -17,6 +17,10 @@ pub(crate) async fn roster() -> Result<Vec<MachineOut>, RestError> {
     all_pages("/machines", "").await
 }
 
+pub(crate) async fn reporters() -> Result<Vec<dashboard::problems::Reporter>, RestError> {
+    all_pages("/machines", "").await
+}
+
 /// Begins a hold with this reason, or ends it.
 pub(crate) async fn set_hold(machine: PeerId, message: Option<String>) -> Result<(), RestError> {
     let path = format!("/machines/{machine}/hold");

@@ -3,6 +3,7 @@
 use dashboard::api::RestError;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::release_status::ReleaseOut;
+use grapevine_control::wire::rollback::RollbackPlan;
 use shared::ids::UserId;
 use shared::wire::names::{EntryOut, RollbackIn};
 
@@ -16,6 +17,12 @@ pub(crate) struct Undo {
     pub(crate) now: bool,
     /// Leave the other names of a set as they are.
     pub(crate) alone: bool,
+}
+
+/// Asks what a rollback to version `to`, or by default, would do.
+pub(crate) async fn rollback_plan(user: &UserId, id: &str, to: Option<u64>) -> Result<RollbackPlan, RestError> {
+    let query = to.map(|to| format!("?to={to}")).unwrap_or_default();
+    decode(&ApiRequest::new("GET", &format!("{}/rollback{query}", file_path(id)), user).send().await?).await
 }
 
 /// Publishes the content of `version` again, provided the name has not changed since it was `shown`.

@@ -79,6 +79,7 @@ mod tests {
                 skipped: None,
                 wait: None,
                 drained: false,
+                facts: None,
             }
         };
         let machines = machines.iter().map(machine).collect();

@@ -65,8 +65,9 @@ use crate::headers::idempotency::InFlightKeys;
 use crate::limits::Limits;
 use crate::metrics::requests::{self, RequestMetrics};
 use crate::middleware::auth::{self, Authenticator};
+use crate::middleware::cors::AllowedOrigin;
 use crate::middleware::switches::{self, Switches};
-use crate::middleware::{base_path, cache, origin_check};
+use crate::middleware::{base_path, cache, cors, origin_check};
 use crate::monitor::{Components, Monitor};
 use crate::public_url::{AllowedHost, BasePath};
 use crate::routes::ui::{self, Asset};
@@ -109,6 +110,8 @@ pub struct HttpConfig {
     local_only: bool,
     /// Additional hosts accepted in the `Host` and `Origin` headers.
     allowed_hosts: Arc<[AllowedHost]>,
+    /// Other origins whose pages may use the API, without cookies.
+    allowed_origins: Arc<[AllowedOrigin]>,
     base_path: BasePath,
     limits: Limits,
     uses_tls: bool,
@@ -124,6 +127,7 @@ impl HttpConfig {
             max_upload_bytes,
             local_only: host.is_loopback(),
             allowed_hosts: allowed_hosts.into(),
+            allowed_origins: Arc::default(),
             base_path: BasePath::default(),
             limits: Limits::default(),
             uses_tls: false,
@@ -162,6 +166,12 @@ impl HttpConfig {
     #[must_use]
     pub fn with_downloads(self, downloads: Option<PathBuf>) -> Self {
         Self { downloads, ..self }
+    }
+
+    #[doc(hidden)] // internal
+    #[must_use]
+    pub fn with_origins(self, allowed_origins: &[AllowedOrigin]) -> Self {
+        Self { allowed_origins: allowed_origins.into(), ..self }
     }
 
     #[must_use]
@@ -239,6 +249,7 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
     requests: Arc<RequestMetrics>,
 ) -> Router {
     let base_path = config.base_path.clone();
+    let cors = (!config.allowed_origins.is_empty()).then(|| cors::layer(&config.allowed_origins));
     let routes = routes
         .route("/", get(async || Redirect::temporary("/ui/")))
         .merge(troubleshooting::page())
@@ -247,7 +258,9 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
         .layer(from_fn_with_state(authenticator, auth::check))
         .merge(downloads::routes(config.downloads.clone()))
         .layer(from_fn_with_state(config, origin_check::check))
-        .layer(from_fn(cache::apply))
+        .layer(from_fn(cache::apply));
+    let routes = if let Some(cors) = cors { routes.layer(cors) } else { routes };
+    let routes = routes
         .layer(CompressionLayer::new().compress_when(SizeAbove::new(MIN_COMPRESS_BYTES).and(may_compress)))
         .layer(CatchPanicLayer::custom(error::panicked))
         .layer(from_fn_with_state(requests, requests::record))
@@ -280,7 +293,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(replicas::receipts))
         .routes(routes!(replicas::from_peer))
         .routes(routes!(history::history))
-        .routes(routes!(history::rollback))
+        .routes(routes!(routes::rollback::plan, routes::rollback::rollback))
         .routes(routes!(entries::entries))
         .routes(routes!(diffs::diff))
         .routes(routes!(promote::promote))

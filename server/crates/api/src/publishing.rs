@@ -208,6 +208,7 @@ fn refusal(target: &Target, error: CommitError) -> ApiError {
         CommitError::Store(error) => error.into(),
         CommitError::Readers(ReadersError::Fixed(_)) => ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()),
         CommitError::Changed => changed(),
+        CommitError::Displaced(_) => ApiError::Rejected(StatusCode::FAILED_DEPENDENCY, error.to_string()),
         CommitError::NoMachine | CommitError::NotKept(_) | CommitError::Uneven => {
             ApiError::Rejected(StatusCode::CONFLICT, error.to_string())
         }

@@ -8,13 +8,13 @@ use grapevine_control::wire::rollout::{Rollout, StagesOut, State, Trial};
 use grapevine_control::wire::wait::WaitReason;
 use grapevine_fleet::{Audience, LegacyProbes};
 use grapevine_storage::store::metadata::FileRecord;
-use shared::format::printable;
+use shared::format::{natural, printable};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 
 use crate::AppState;
 
 pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
-    let Audience { machines, unstaged, reverting, reverting_to, is_reverting, halt, blocked, held } =
+    let Audience { machines, unstaged, changing, reverting, reverting_to, is_reverting, halt, blocked, held } =
         state.swarm.fleet().audience(rollout);
     let states = state.swarm.fleet().trial_states(rollout);
     let names = |wanted: ReleaseState| -> Vec<_> {
@@ -42,6 +42,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         healthy: names(ReleaseState::Healthy).len(),
         failed: names(ReleaseState::Failed).len(),
         trying: names(ReleaseState::Trying),
+        changing,
         preparing: names(ReleaseState::Downloading),
         awaited,
         misconfigured,
@@ -83,7 +84,7 @@ pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, i
         row
     };
     out.machines = out.machines.into_iter().map(describe).collect();
-    out.machines.sort_by(|a, b| (a.state, a.error.is_none(), &a.name).cmp(&(b.state, b.error.is_none(), &b.name)));
+    out.machines.sort_by_cached_key(|it| (it.state, it.error.is_none(), natural(&it.name)));
     let mut counts = RolloutCounts::default();
     out.machines.iter().for_each(|machine| counts.add(machine.state));
     DeliveryOut {
@@ -120,6 +121,7 @@ fn row(
     };
     DeliveryMachine {
         wait: None,
+        facts: None,
         state,
         detail: printable(detail),
         error,

@@ -24,6 +24,7 @@ pub mod recover;
 pub(crate) mod releases;
 pub mod replicas;
 pub mod republish;
+pub(crate) mod rollback;
 pub(crate) mod services;
 pub(crate) mod sets;
 pub mod shares;

@@ -68,6 +68,17 @@ impl Hint {
         Self { options: Some(options), ..self }
     }
 
+    /// Suggests leaving `version` of one of `owner`'s names, which is safe to repeat.
+    pub fn rollback(owner: &str, name: &str, version: u64) -> Self {
+        Self::for_name("rollback", owner, name).flag("from", version)
+    }
+
+    /// Adds a flag before those of the connection.
+    pub fn flag(mut self, name: &'static str, value: impl fmt::Display) -> Self {
+        self.flags.insert(0, (name, value.to_string()));
+        self
+    }
+
     /// Acts for `user`, whichever user this process acts for.
     pub fn user(mut self, user: &str) -> Self {
         self.flags.retain(|(flag, _)| *flag != "user");

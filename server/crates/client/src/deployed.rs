@@ -28,6 +28,11 @@ impl Deployed {
         counts.map(|counts| counts.to_string()).into_iter().chain(services).chain(remark).collect::<Vec<_>>().join("; ")
     }
 
+    /// Describes the health of those `files` that are not well on every machine.
+    pub fn exceptions<'a>(&self, files: impl Iterator<Item = &'a str>) -> Vec<String> {
+        crate::facts::exceptions(files.filter_map(|id| self.0.get(id)))
+    }
+
     /// Returns whether a rollout has published a version since `delivery` was fetched.
     pub(crate) fn has_newer(&self, delivery: &DeliveryOut) -> bool {
         self.0.get(&delivery.id).is_some_and(|release| release.version > delivery.version)

@@ -7,6 +7,8 @@ pub mod deployed;
 mod duplicates;
 pub mod endpoint;
 pub mod error;
+#[doc(hidden)] // internal
+pub mod facts;
 pub mod machines;
 mod progress;
 #[doc(hidden)] // internal

@@ -25,11 +25,6 @@ impl Progress {
         Self { bar, action, printed_at: Instant::now(), printed: String::new() }
     }
 
-    /// Hides the bar while `print` writes to standard error.
-    pub(crate) fn suspend(&self, print: impl FnOnce()) {
-        self.bar.suspend(print);
-    }
-
     pub(crate) fn set_bytes(&mut self, done: u64, total: u64) {
         self.set(done, total, format!("{} of {}", bytes(done), bytes(total)));
     }

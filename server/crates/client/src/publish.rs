@@ -33,7 +33,8 @@ pub mod push;
 #[doc(hidden)] // internal
 pub mod releases;
 mod retry;
-mod rollback;
+#[doc(hidden)] // internal
+pub mod rollback;
 mod secrets;
 
 /// A client that retries transient failures.

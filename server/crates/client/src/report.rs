@@ -47,16 +47,22 @@ pub(crate) fn print_rows(
     let cells = shown.iter().filter_map(|row| Some([row.names(), row.first()?.word(), row.detail.clone()]));
     for (index, (line, row)) in align(cells).iter().zip(shown).enumerate() {
         writeln!(out, "  {line}")?;
-        let error = row.first().and_then(|machine| machine.error.as_deref()).filter(|_| index < MAX_OUTPUTS);
-        // The error's first line is the detail. The bar keeps a command's output from passing for another row.
-        for output in error.unwrap_or_default().lines().skip(1) {
-            writeln!(out, "      | {}", printable(output))?;
+        if index < MAX_OUTPUTS
+            && let Some(machine) = row.first()
+        {
+            print_output(machine, out)?;
         }
     }
     match omitted.iter().map(|row| row.machines.len() as u64).sum() {
         0 => Ok(()),
         count => writeln!(out, "  and {}; --json lists all", counted(count, "more machine")),
     }
+}
+
+/// The error's first line is the detail. The bar keeps a command's output from passing for another row.
+pub(crate) fn print_output(machine: &DeliveryMachine, out: &mut impl Write) -> io::Result<()> {
+    let mut lines = machine.error.iter().flat_map(|error| error.lines().skip(1));
+    lines.try_for_each(|line| writeln!(out, "      | {}", printable(line)))
 }
 
 fn headline(delivery: &DeliveryOut) -> String {
@@ -101,10 +107,10 @@ fn detail(machine: &DeliveryMachine, delivery: &DeliveryOut) -> String {
             describe_halt(halt, &delivery.owner_id, &delivery.filename)
         }
         (_, Some(SkipCause::UnknownName)) => format!("{UNKNOWN_NAME}; see {}", Hint::client("machines")),
-        _ => machine
-            .wait
-            .as_ref()
-            .map_or_else(|| machine.detail.clone(), |it| format!("{WAITING}: {}", describe_wait(it))),
+        _ => match machine.wait.as_ref().filter(|wait| wait.is_blocked()) {
+            Some(wait) => format!("{WAITING}: {}", describe_wait(wait, Waiter::Release)),
+            None => machine.explanation(),
+        },
     };
     match (machine.current_version, machine.state) {
         (None, _) | (_, RolloutState::Done | RolloutState::Skipped) => detail,
@@ -116,11 +122,11 @@ fn detail(machine: &DeliveryMachine, delivery: &DeliveryOut) -> String {
 }
 
 pub(crate) fn describe_halt(halt: &Halt, owner: &str, name: &str) -> String {
-    halt.describe(Hint::for_name("rollback", owner, name), Hint::client("machines hold").operand(&halt.machine))
+    halt.describe(Hint::rollback(owner, name, halt.version), Hint::client("machines hold").operand(&halt.machine))
 }
 
-pub(crate) fn describe_wait(wait: &Wait) -> String {
-    wait.describe(Waiter::Release, |command, machine| Hint::client(command).operand(machine))
+pub(crate) fn describe_wait(wait: &Wait, waiter: Waiter) -> String {
+    wait.describe(waiter, |command, machine| Hint::client(command).operand(machine))
 }
 
 fn timed_detail(machine: &DeliveryMachine) -> String {

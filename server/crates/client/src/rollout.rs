@@ -8,6 +8,7 @@ use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::{MISCONFIGURED, waiting_for};
 use grapevine_control::wire::policy::{Policy, Stage};
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_control::wire::wait::Waiter;
 use shared::format::{counted, listed, printable};
 use shared::wire::fleet::RolloutState;
 
@@ -36,7 +37,16 @@ pub(crate) fn print(
         let is_back = machine.current_version == Some(base) && !stages.reverting.contains(&machine.name);
         machine.state != RolloutState::Skipped && !is_back && !down_ids.contains(&machine.id)
     };
-    report::print_rows(delivery, |machine| machine.error.is_some() || (is_aborted && is_astray(machine)), out)?;
+    let is_listed = |machine: &DeliveryMachine| machine.error.is_some() || (is_aborted && is_astray(machine));
+    // The reason for an abort has the error of the machine that has caused it.
+    let is_quoted = |machine: &DeliveryMachine| {
+        is_aborted && !is_astray(machine) && stages.reason.as_ref().is_some_and(|it| it.ends_with(&machine.detail))
+    };
+    match delivery.machines.iter().filter(|machine| is_listed(machine)).collect::<Vec<_>>().as_slice() {
+        [only] if is_quoted(only) => report::print_output(only, out)?,
+        _ => report::print_rows(delivery, is_listed, out)?,
+    }
+
     let name = printable(name);
     if !down.is_empty() {
         let too = if is_aborted { " too" } else { "" };
@@ -88,7 +98,7 @@ fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
     // Servers up to Grapevine 0.5.0 send only the sentence.
     let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name)).or(stages.halted.clone());
-    let halted = halted.or_else(|| stages.blocked.as_ref().map(report::describe_wait));
+    let halted = halted.or_else(|| stages.blocked.as_ref().map(|wait| report::describe_wait(wait, Waiter::Release)));
     let halted = halted.map(|reason| format!("; {reason}")).unwrap_or_default();
     Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), listed(names))))
 }
@@ -102,13 +112,19 @@ pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
     let trying = match (stages.trying.as_slice(), stages.preparing.as_slice()) {
         ([], []) => String::new(),
         ([], preparing) => match (&stages.awaited, &stages.misconfigured) {
-            (Some(name), _) => format!("; {}", waiting_for(name)),
+            (Some(name), _) => {
+                format!("; {}; if that has failed, push its fix, alone or --with this one", waiting_for(name))
+            }
             (None, Some(machine)) => format!("; {machine} {MISCONFIGURED}; see {}", Hint::client("machines")),
             (None, None) => format!("; downloading to {}", listed(preparing)),
         },
         (trying, _) => format!("; trying {}", listed(trying)),
     };
-    let blocked = stages.blocked.as_ref().map(|wait| format!("; {}", report::describe_wait(wait))).unwrap_or_default();
+    let blocked = stages
+        .blocked
+        .as_ref()
+        .map(|wait| format!("; {}", report::describe_wait(wait, Waiter::Release)))
+        .unwrap_or_default();
     let counts = format!("passed on {healthy} of {}{failed}{trying}{blocked}", counted(*machines as u64, "machine"));
     let state = match stages.state {
         StagesState::Running => format!("{position}: {counts}"),

@@ -4,8 +4,8 @@ mod lookup;
 mod print;
 
 use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
-use grapevine_control::wire::verdict::VerdictState;
 use shared::wire::fleet::MachineCounts;
 
 use crate::client::Client;
@@ -26,6 +26,11 @@ pub struct Listing {
 }
 
 impl Listing {
+    /// See [`Deployed::exceptions`].
+    pub fn exceptions(&self) -> Vec<String> {
+        self.deployed.exceptions(self.files.iter().map(|subject| subject.delivery.id.as_str()))
+    }
+
     fn has_unstarted(&self) -> bool {
         self.files.iter().any(|subject| self.deployed.is_unstarted(&subject.delivery.id))
     }
@@ -67,6 +72,12 @@ impl Wait<'_> {
         Ok(delivery.into())
     }
 
+    /// Returns the facts about a file that machines deploy. They only add to a result, so a failed request is no error.
+    pub async fn facts(&self, subject: &Subject) -> Option<FleetFacts> {
+        let release = self.client.release(&subject.delivery.id).await.ok()??;
+        Some(release.facts).filter(|facts| facts.total() > 0)
+    }
+
     pub(crate) async fn look_up(
         &self,
         file: &str,
@@ -102,7 +113,7 @@ impl Wait<'_> {
                 self.pause().await;
             }
             for mut subject in pending {
-                match self.follow(&mut subject, |_line| ()).await {
+                match self.follow_quietly(&mut subject).await {
                     Ok(()) | Err(ClientError::Deleted(_)) => {}
                     Err(error) => return Err(error),
                 }
@@ -114,8 +125,7 @@ impl Wait<'_> {
     /// Returns the gravest reason why a file is no success so far.
     pub fn verdict_of_all(&self, listing @ Listing { files, .. }: &Listing) -> Result<(), Verdict> {
         let verdicts = files.iter().filter_map(|subject| self.verdict(subject).err());
-        let verdicts =
-            verdicts.chain(listing.has_unstarted().then(|| self.terms.unfinished_service(VerdictState::Unstarted)));
+        let verdicts = verdicts.chain(listing.has_unstarted().then(|| self.terms.unfinished_service()));
         verdicts.chain(files.is_empty().then_some(Verdict::NoFiles)).min().map_or(Ok(()), Err)
     }
 

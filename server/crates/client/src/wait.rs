@@ -1,6 +1,7 @@
 //! The wait of `push`, `promote`, `rollback` and `status`: first for a rollout, if there is one, and then for the
 //! delivery. It uses long polls, and retries while the server is unavailable. Internal.
 
+mod board;
 mod notices;
 pub mod quorum;
 mod services;
@@ -14,8 +15,10 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::hint::Hint;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::facts::Changing;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_control::wire::wait::Waiter;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -25,15 +28,19 @@ use crate::client::Client;
 use crate::client::policies::Polled;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
-use crate::progress::Progress;
 use crate::rollout;
-use crate::wait::notices::{Absentees, StageLines};
+use crate::wait::board::{Board, Frame};
+use crate::wait::notices::{Absentees, Stoppages};
 use crate::wait::verdict::{Terms, Verdict};
 
 /// Longest single poll, below the usual one-minute read timeout of proxies.
 const MAX_POLL: Duration = Duration::from_secs(30);
 /// Longest poll of a command that shows its progress.
 const PROGRESS_POLL: Duration = Duration::from_millis(500);
+/// How often a pipe gets the progress of a delivery.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a rollout must run without a trial before a pipe hears of that. It does so briefly before every stage.
+const LULL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortest time between requests for a rollout. It matters only if the server does not hold them.
 const STAGES_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,6 +54,7 @@ pub struct Wait<'a> {
     pub(crate) terms: Terms,
     started: Instant,
     absentees: Absentees,
+    board: Board,
 }
 
 /// The state of one file during a wait.
@@ -90,7 +98,7 @@ impl Subject {
 
 impl<'a> Wait<'a> {
     pub fn start(client: &'a Client, terms: Terms) -> Self {
-        Self { client, terms, started: Instant::now(), absentees: Absentees::default() }
+        Self { client, terms, started: Instant::now(), absentees: Absentees::default(), board: Board::visible() }
     }
 
     /// # Errors
@@ -116,24 +124,41 @@ impl<'a> Wait<'a> {
         Ok(subject)
     }
 
-    /// Updates `subject` until it is decided or the time is up, and passes each change of a rollout to `show`. It stays
-    /// on the version that it started with, or that the candidate becomes.
+    /// Updates `subject` until it is decided or the time is up, and shows its progress. It stays on the version that it
+    /// started with, or that the candidate becomes.
     ///
     /// # Errors
     /// Fails if a request is rejected, the file is deleted, or the server is unavailable when the wait ends.
-    pub async fn follow(&self, subject: &mut Subject, show: impl Fn(&str)) -> Result<(), ClientError> {
+    pub async fn follow(&self, subject: &mut Subject) -> Result<(), ClientError> {
+        self.follow_on(&self.board, subject).await
+    }
+
+    pub(crate) async fn follow_quietly(&self, subject: &mut Subject) -> Result<(), ClientError> {
+        self.follow_on(&Board::default(), subject).await
+    }
+
+    async fn follow_on(&self, board: &Board, subject: &mut Subject) -> Result<(), ClientError> {
         self.report_absentees(subject).await;
 
         let DeliveryOut { id, filename, owner_id, version, stages, .. } = &mut subject.delivery;
         if let Some(stages) = stages {
             subject.is_stale = true;
-            let mut lines = StageLines::default();
+            let _shown = board.open();
+            let mut lull_ends = None;
             let next = |stages: &StagesOut| {
                 if stages.settled {
                     return Break(());
                 }
-                let line = rollout::activity(owner_id, filename, stages);
-                Continue(line.and_then(|line| lines.offer(line, stages, &show)).unwrap_or(MAX_POLL))
+
+                let is_lull = stages.state == StagesState::Running && stages.trying.is_empty();
+                lull_ends = is_lull.then(|| lull_ends.unwrap_or_else(|| Instant::now() + LULL));
+                let remaining = lull_ends.map(|end| end.duration_since(Instant::now())).filter(|it| !it.is_zero());
+                if let Some(line) = rollout::activity(owner_id, filename, stages) {
+                    let changing = stages.changing.clone();
+                    let frame = Frame { line, done: stages.healthy as u64, total: stages.machines as u64, changing };
+                    board.show(frame, remaining.is_none());
+                }
+                Continue(remaining.unwrap_or(MAX_POLL))
             };
             self.follow_stages((id, filename), stages, next).await?;
             if stages.state != StagesState::Promoted {
@@ -160,7 +185,7 @@ impl<'a> Wait<'a> {
                 warn!("{line}; to keep waiting, run {status}");
             }
         }
-        self.follow_delivery(subject).await
+        self.follow_delivery(board, subject).await
     }
 
     /// Waits for another member of a set that has been published, within the same limit. It may have another owner.
@@ -171,7 +196,7 @@ impl<'a> Wait<'a> {
         let client = self.client.acting_for(file.owner_id.parse().ok());
         let wait = Wait { started: self.started, ..Wait::start(&client, self.terms) };
         let mut subject = Subject::published(file, stages.clone());
-        wait.follow(&mut subject, |_line| ()).await?;
+        wait.follow(&mut subject).await?;
         Ok(subject)
     }
 
@@ -257,9 +282,14 @@ impl<'a> Wait<'a> {
         Ok(())
     }
 
-    async fn follow_delivery(&self, Subject { delivery, is_stale, .. }: &mut Subject) -> Result<(), ClientError> {
+    async fn follow_delivery(
+        &self,
+        board: &Board,
+        Subject { delivery, is_stale, .. }: &mut Subject,
+    ) -> Result<(), ClientError> {
+        let is_watched = self.terms.has_published || board.is_in_place();
         if *is_stale {
-            *delivery = self.retry(|| self.poll(delivery)).await?;
+            *delivery = self.retry(|| self.poll(delivery, is_watched)).await?;
             *is_stale = false;
             if !delivery.superseded
                 && let Some(shortfall) = self.terms.shortfall(&delivery.counts)
@@ -267,7 +297,10 @@ impl<'a> Wait<'a> {
                 warn!("{shortfall}; waiting for more to join");
             }
         }
-        let mut progress = self.terms.has_published.then(|| Progress::new("waiting"));
+
+        let _shown = board.open();
+        let mut stoppages = Stoppages::new();
+        let mut line_due = Instant::now() + LINE_INTERVAL;
         let mut reported = BTreeSet::new();
         let mut blocked_since = None;
         let mut earliest = Instant::now();
@@ -275,21 +308,25 @@ impl<'a> Wait<'a> {
             let counts = &delivery.counts;
             debug!("waiting for {:?} v{}: {counts}", delivery.filename, delivery.version);
             let blocked = delivery.machines.iter().filter_map(|it| it.wait.as_ref()).filter(|it| it.is_blocked()).max();
-            let mut report = || {
+            let stoppages = stoppages.look(self.client, delivery).await;
+            board.suspend(|| {
                 if self.terms.quorum().needs_offline(counts) {
                     self.absentees.report(delivery);
                 }
                 if let Some(wait) = blocked.filter(|wait| reported.insert((*wait).clone())) {
-                    warn!("{}", crate::report::describe_wait(wait));
+                    warn!("{}", crate::report::describe_wait(wait, Waiter::Release));
                 }
-            };
-            match &progress {
-                Some(progress) => progress.suspend(report),
-                None => report(),
+                for text in &stoppages {
+                    warn!("{text}");
+                }
+            });
+
+            let is_due = is_watched && Instant::now() >= line_due;
+            if is_due {
+                line_due = Instant::now() + LINE_INTERVAL;
             }
-            if let Some(progress) = &mut progress {
-                progress.set(counts.done.into(), counts.expected.into(), delivery.summary());
-            }
+            board.show(frame_of(delivery), is_due);
+
             // Machines in progress still get their result into the report. Those that get no turn are pending.
             let is_blocked = self.terms.has_published && self.terms.quorum().is_blocked(counts) && counts.fetching == 0;
             blocked_since = is_blocked.then(|| blocked_since.unwrap_or_else(Instant::now));
@@ -299,13 +336,13 @@ impl<'a> Wait<'a> {
             // A server that is shutting down ends polls early.
             sleep_until(earliest).await;
             earliest = Instant::now() + RETRY_INTERVAL.min(self.remaining());
-            *delivery = self.retry(|| self.poll(delivery)).await?;
+            *delivery = self.retry(|| self.poll(delivery, is_watched)).await?;
         }
         Ok(())
     }
 
-    async fn poll(&self, last: &DeliveryOut) -> Result<DeliveryOut, ClientError> {
-        let wait = Some(self.remaining().min(if self.terms.has_published { PROGRESS_POLL } else { MAX_POLL }));
+    async fn poll(&self, last: &DeliveryOut, is_watched: bool) -> Result<DeliveryOut, ClientError> {
+        let wait = Some(self.remaining().min(if is_watched { PROGRESS_POLL } else { MAX_POLL }));
         let query = RolloutQuery { version: Some(last.version), wait, accept_legacy: self.terms.accept_legacy };
         let missing = match self.client.delivery(&last.id, query).await {
             Err(error) if error.is_not_found() => error,
@@ -330,7 +367,7 @@ impl<'a> Wait<'a> {
             match request().await {
                 Err(error) if error.is_transient() && !self.is_over() => {
                     if let Some(text) = outage.failed(&explain(&error), Instant::now()) {
-                        warn!("retrying: {text}");
+                        self.board.suspend(|| warn!("retrying: {text}"));
                     }
                     sleep(RETRY_INTERVAL.min(self.remaining())).await;
                 }
@@ -350,4 +387,17 @@ impl<'a> Wait<'a> {
 
 fn has_reverted(stages: &StagesOut) -> bool {
     stages.settled && stages.reverting.is_empty()
+}
+
+fn frame_of(delivery: &DeliveryOut) -> Frame {
+    let changing = |machine: &DeliveryMachine| {
+        let activity = &machine.facts.as_ref()?.activity;
+        activity.is_changing().then(|| Changing { name: machine.name.clone(), activity: activity.clone() })
+    };
+    Frame {
+        line: format!("waiting: {}", delivery.summary()),
+        done: delivery.counts.done.into(),
+        total: delivery.counts.expected.into(),
+        changing: delivery.machines.iter().filter_map(changing).collect(),
+    }
 }

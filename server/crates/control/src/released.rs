@@ -230,6 +230,7 @@ impl From<RolloutMachine> for DeliveryMachine {
             skipped: None,
             wait: None,
             drained: false,
+            facts: None,
         }
     }
 }

@@ -17,6 +17,8 @@ use grapevine_control::wire::slot::{
 use grapevine_control::wire::status_message::{MAX_POLICY_BYTES, ToMachine, ToServer};
 use grapevine_control::wire::trial::{self, Candidate, Failure, Offer, Order, RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{Claim, HoldMark, Need, PolicyRecord, TurnOrder};
+use grapevine_control::wire::urgency::Urgent;
+use grapevine_control::wire::vitals::{Check, MAX_ERROR_BYTES, Vitals};
 use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::fleet::MachineCondition;
@@ -150,8 +152,14 @@ const CHANGE: Change = Change { version: Version(2), cause: Cause::Undo(7), sett
 
 fn service() -> ServiceReport {
     let made = Some(Made { change: CHANGE, proof: Proof::Soaked });
-    let names =
-        vec![NameReport { wants: Some(CHANGE), after: vec![0], made, ..NameReport::new(info().deployments[0]) }];
+    let vitals = Some(Vitals { check: Check::Failed, error: Some("refused".to_owned()), ..Vitals::default() });
+    let names = vec![NameReport {
+        wants: Some(CHANGE),
+        after: vec![0],
+        made,
+        vitals,
+        ..NameReport::new(info().deployments[0])
+    }];
     let declared = vec!["shop".to_owned()];
     ServiceReport {
         drain: HoldMark::default(),
@@ -219,6 +227,7 @@ fn corpus_has_every_message_to_a_machine() {
         ),
         ToMachine::Restart("shop".to_owned(), 7),
         ToMachine::Drain(HoldMark { at_ms: 9, is_held: true }),
+        ToMachine::Urgent(Urgent::Version(info().deployments[0], Version(2))),
     ];
     check_all::<_, ServerMessage>("server", messages);
 }
@@ -239,6 +248,16 @@ fn record_of_grapevine_0_5_0_has_no_warnings_and_is_a_prefix_of_the_present_one(
     assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
     let expected = ToServer::Deployment(DeploymentReport { warnings: Vec::new(), ..record });
     assert_eq!(ToServer::decode(frame), Ok(Some(expected)));
+}
+
+#[test]
+fn slots_of_grapevine_0_6_0_have_no_vitals_and_are_a_prefix_of_the_present_ones() {
+    let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-11-0.6.0");
+    let mut report = SlotReport { serial: 9, services: vec![service()], unread: info().deployments };
+    assert!(ToServer::Slots(report.clone()).encode().unwrap().starts_with(frame));
+
+    report.services[0].names[0].vitals = None;
+    assert_eq!(ToServer::decode(frame), Ok(Some(ToServer::Slots(report))));
 }
 
 fn assert_oversized<M: Message + Debug>(message: &M) {
@@ -296,12 +315,13 @@ fn slots_of_the_most_services_with_the_longest_names_fit_in_a_frame() {
         wants: Some(change),
         made,
         rejected: Some(version),
+        vitals: Some(Vitals { error: Some("e".repeat(MAX_ERROR_BYTES)), ..Vitals::default() }),
         ..service().names.remove(0)
     };
     let declared = vec!["s".repeat(shared::wire::status::MAX_NAME_BYTES)];
     let service = ServiceReport { declared, names: vec![name], slot: Some(now_ms), request: Some(now_ms), ..service() };
 
-    let message =
-        ToServer::Slots(SlotReport { serial: now_ms, services: vec![service; MAX_DEPLOYMENTS], unread: Vec::new() });
-    assert!(message.encode().unwrap().len() <= MAX_FRAME_BYTES);
+    let report = |count| SlotReport { serial: now_ms, services: vec![service.clone(); count], unread: Vec::new() };
+    assert!(ToServer::Slots(report(MAX_DEPLOYMENTS).fitted()).encode().unwrap().len() <= MAX_FRAME_BYTES);
+    assert_eq!(report(100).fitted(), report(100));
 }

@@ -55,13 +55,15 @@ pub mod early_copies;
 pub mod effects;
 mod error;
 mod file_times;
+#[doc(hidden)] // internal
+pub mod grouping;
 mod incumbent;
 mod known;
+mod lack;
+mod lifecycle;
 mod occupants;
 #[doc(hidden)] // internal
 pub mod ordering;
-#[doc(hidden)] // internal
-pub mod plan;
 mod prune;
 #[doc(hidden)] // internal
 pub mod record;
@@ -76,7 +78,6 @@ pub mod service_reports;
 #[doc(hidden)]
 pub mod shared_paths;
 mod shared_review;
-mod slots;
 mod spare;
 mod status;
 mod symlinks;
@@ -510,6 +511,7 @@ impl Requests for Deployer {
             ToMachine::Restart(service, counter) => {
                 self.candidates.lock().tell_all(|it| it.receive_restart(service, counter));
             }
+            ToMachine::Urgent(urgent) => self.candidates.lock().tell_all(|it| it.receive_urgent(urgent, now_ms)),
             ToMachine::Policy(name, record) => self.candidates.lock().receive_policy(name, record),
             ToMachine::Unsettled(name, is_unsettled) => self.change(|it| it.receive_unsettled(name, is_unsettled)),
             _ => {}

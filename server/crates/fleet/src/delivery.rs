@@ -1,5 +1,7 @@
 //! Gathers the facts about each machine in the delivery of one version, and describes its standing.
 
+mod activity;
+
 use std::collections::BTreeMap;
 
 use grapevine_base::clock;
@@ -59,6 +61,15 @@ pub(crate) struct Delivery<'a> {
     pub(crate) halt: Option<Halt>,
 }
 
+/// One machine's state for one name.
+#[derive(Clone, Copy)]
+pub(crate) struct Judged<'a> {
+    pub(crate) id: PeerId,
+    pub(crate) machine: &'a Machine,
+    pub(crate) state: ReleaseState,
+    pub(crate) verdict: VerdictState,
+}
+
 /// One machine's standing, and the evidence for it.
 struct Assessment<'a> {
     standing: Standing,
@@ -111,6 +122,7 @@ impl Delivery<'_> {
             (!machine.info.stores_content).then_some(RolloutState::Skipped)
         };
         let deploys = self.is_deployed_by(machine);
+        let record = self.record(machine);
         let facts = Facts {
             phase,
             other: other.map_or(Other::None, classify),
@@ -120,11 +132,11 @@ impl Delivery<'_> {
             is_excluded: exclusion.is_some(),
             deploys,
             is_retrying: deploys && phase.is_some() && other.is_none() && machine.is_retrying(self.file),
-            record: if other.is_none() { self.record(machine) } else { None },
+            record: if other.is_none() { record } else { None },
             is_unrecovered: self.key.and_then(|key| machine.unrecovered.get(&key)) == Some(&self.revision.version),
             is_held: deploys && machine.is_held(),
             is_halted: self.halt.is_some() || self.wait(machine).is_some_and(|wait| wait.reason >= WaitReason::Failed),
-            is_held_up: self.record(machine).is_some_and(|record| machine.is_held_up(record)),
+            is_held_up: record.is_some_and(|record| machine.is_held_up(record)),
             ..machine.facts()
         };
         Assessment { standing: facts.standing(), facts, reported, other, exclusion }
@@ -147,13 +159,13 @@ impl Delivery<'_> {
     }
 
     /// Judges a machine that deploys the name. Returns `None` if the name refers to another file there.
-    pub(crate) fn judge(
+    pub(crate) fn judge<'m>(
         &self,
-        id: &PeerId,
-        machine: &Machine,
+        id: PeerId,
+        machine: &'m Machine,
         Release { rollout, promoted, .. }: &Release,
-    ) -> Option<(ReleaseState, VerdictState)> {
-        let mut facts = self.assess(id, machine).facts;
+    ) -> Option<Judged<'m>> {
+        let mut facts = self.assess(&id, machine).facts;
         let is_promoted = |record: &DeploymentReport| {
             let runs = record.runs.as_ref().filter(|it| it.version == self.revision.version);
             let is_calm = record.health == Health::Passed
@@ -161,11 +173,12 @@ impl Delivery<'_> {
                 && record.claim.need != Need::Wanted;
             is_calm && runs.zip(*promoted).is_some_and(|(runs, id)| runs.rollout.is_none_or(|it| it == id))
         };
-        facts.part = rollout.as_ref().and_then(|staged| machine.part(id, staged));
+        facts.part = rollout.as_ref().and_then(|staged| machine.part(&id, staged));
         facts.is_promoted = !facts.is_retrying && facts.record.is_some_and(is_promoted);
 
-        let Standing { release, skipped, .. } = facts.standing();
-        matches!(skipped, None | Some(SkipCause::Held)).then(|| (release, self.verdict(machine, &facts, release)))
+        let Standing { release: state, skipped, .. } = facts.standing();
+        let is_expected = matches!(skipped, None | Some(SkipCause::Held));
+        is_expected.then(|| Judged { id, machine, state, verdict: self.verdict(machine, &facts, state) })
     }
 
     fn verdict(&self, machine: &Machine, facts: &Facts<'_>, state: ReleaseState) -> VerdictState {
@@ -214,7 +227,7 @@ impl Delivery<'_> {
             (VerdictState::Failed, _) => of_trial.map_or_else(of_version, str::to_owned),
             (VerdictState::Unhealthy, _) => self.record(machine)?.health.reason()?,
             (VerdictState::Drifted, _) => self.record(machine)?.drift.clone()?,
-            (VerdictState::Offline | VerdictState::Stopped | VerdictState::Reconnecting, _) => absence(machine),
+            (VerdictState::Offline | VerdictState::Stopped | VerdictState::Reconnecting, _) => machine.absence(),
             (VerdictState::Drained, _) => describe_drain(machine),
             (VerdictState::RollingOut, ReleaseState::Healthy) => "healthy; waiting for the promotion".to_owned(),
             (VerdictState::RollingOut, ReleaseState::Trying) => "trying the candidate".to_owned(),
@@ -311,6 +324,7 @@ impl Delivery<'_> {
             skipped,
             wait: if is_queued { self.wait(machine).cloned() } else { None },
             drained: self.is_drained_on(machine),
+            facts: self.facts_of_row(id, machine, &assessment),
         }
     }
 
@@ -352,8 +366,8 @@ impl Delivery<'_> {
             }
             RolloutState::Failed => error(assessment).unwrap_or_default().lines().take(1).collect(),
             RolloutState::Offline => match error(assessment).as_deref().and_then(|error| error.lines().next()) {
-                Some(reason) => format!("{}; last error: {reason}", absence(machine)),
-                None => absence(machine),
+                Some(reason) => format!("{}; last error: {reason}", machine.absence()),
+                None => machine.absence(),
             },
             _ if machine.source == MachineSource::Legacy && !machine.info.stores_content => {
                 LEGACY_WITHOUT_DATA.to_owned()
@@ -386,7 +400,7 @@ impl Delivery<'_> {
                 let limit = machine.info.download_limit.map(|rate| format!(" (limited to {}/s)", format::bytes(rate)));
                 format!("{}{activity}{}", share(held_bytes.unwrap_or(0)), limit.unwrap_or_default())
             }
-            RolloutState::Done if !machine.is_online() => format!("finished earlier; {}", absence(machine)),
+            RolloutState::Done if !machine.is_online() => format!("finished earlier; {}", machine.absence()),
             RolloutState::Done if record.is_some_and(|it| it.has(Presence::Incomplete)) => "linked".to_owned(),
             RolloutState::Done if deploys => "deployed".to_owned(),
             RolloutState::Done if machine.info.stores_content => "stored and verified".to_owned(),
@@ -403,7 +417,7 @@ fn describe_drain(machine: &Machine) -> String {
 fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>) -> String {
     match cause {
         SkipCause::Held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
-        SkipCause::Departed => format!("ephemeral; {}", absence(machine)),
+        SkipCause::Departed => format!("ephemeral; {}", machine.absence()),
         SkipCause::NotAReader => assessment.exclusion.clone().unwrap_or_default(),
         SkipCause::UnknownName => UNKNOWN_NAME.to_owned(),
         SkipCause::NotSelected if assessment.facts.is_legacy => LEGACY_WITHOUT_DATA.to_owned(),
@@ -440,14 +454,4 @@ pub(crate) fn explain_old_configuration(error: String) -> String {
 pub(crate) fn unspecified_failure(phase: Phase) -> String {
     let step = if phase == Phase::DownloadFailed { "download" } else { "export, hook or deployment" };
     format!("the {step} failed; see the machine's log")
-}
-
-fn absence(machine: &Machine) -> String {
-    let age = machine.last_seen_ms.map(|ms| format::age(clock::now_ms().saturating_sub(ms) / 1000));
-    match (machine.state, age) {
-        (MachineState::Stopped, Some(age)) => format!("stopped {age} ago"),
-        (_, Some(age)) => format!("last seen {age} ago"),
-        (_, None) if machine.in_census => "joined the overlay but has never reported; see --report-to".to_owned(),
-        (_, None) => "has never reported".to_owned(),
-    }
 }

@@ -31,7 +31,7 @@ impl Fleet {
     #[doc(hidden)] // internal
     pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<(), HoldError> {
         let known = self.update(|roster| {
-            let machine = roster.machines().get(&id).ok_or(HoldError::NotFound)?;
+            let machine = roster.listed_machine(id).ok_or(HoldError::NotFound)?;
             match printable(&machine.name) {
                 name if hold.mark.is_held && machine.is_old() => Err(HoldError::TooOld(name)),
                 name if hold.mark.is_held && machine.info.deployments.is_empty() => Err(HoldError::NoDeployment(name)),
@@ -47,7 +47,14 @@ impl Fleet {
         let mark = HoldMark { at_ms: known.at_ms, ..hold.mark };
         let stored = store.set_hold(id, Hold { mark, ..hold }).await?;
         let mut changes = self.changes();
-        self.update(|roster| roster.set_hold(id, stored));
+        let is_held = stored.mark.is_held;
+        self.update(|roster| {
+            roster.set_hold(id, stored);
+            // The machine was probably held for a repair, so its rejections say nothing about the versions.
+            if !is_held {
+                roster.retry_failures(id);
+            }
+        });
         self.wake_rollouts();
         let is_due = || {
             self.0

@@ -9,6 +9,7 @@ mod file_states;
 pub mod followers;
 #[doc(hidden)] // internal
 pub mod holds;
+mod instance;
 pub mod link;
 mod machine;
 mod names;
@@ -19,6 +20,7 @@ mod rollout_driver;
 mod roster;
 pub mod session;
 mod shared_roster;
+mod slot_index;
 mod standing;
 pub mod store;
 #[doc(hidden)]
@@ -41,6 +43,7 @@ use grapevine_net::connection::Connection;
 use grapevine_net::pki::Cluster;
 use grapevine_storage::store::metadata::FileRecord;
 use parking_lot::Mutex;
+use shared::format::natural;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::trust::Trust;
@@ -60,7 +63,7 @@ pub use crate::rollout_driver::Audience;
 #[doc(hidden)]
 pub use crate::roster::releases::{Listed, Listing};
 #[doc(hidden)] // internal
-pub use crate::roster::service_status::Part as ServicePart;
+pub use crate::roster::service_status::{Detail as ServiceDetail, Part as ServicePart};
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
 use crate::store::{Loaded, Store, StoreError};
@@ -164,7 +167,7 @@ impl Fleet {
     #[doc(hidden)] // internal
     pub fn roster(&self) -> Vec<MachineOut> {
         let mut machines = self.0.roster.lock().list();
-        machines.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        machines.sort_by_cached_key(|machine| natural(&machine.name));
         machines
     }
 
@@ -192,7 +195,7 @@ impl Fleet {
     /// Fails if the machine is unknown or online, or the roster cannot be saved.
     pub async fn forget(&self, id: PeerId) -> Result<(), ForgetError> {
         self.update(|roster| {
-            if roster.machines().get(&id).ok_or(ForgetError::NotFound)?.is_online() {
+            if roster.listed_machine(id).ok_or(ForgetError::NotFound)?.is_online() {
                 return Err(ForgetError::Online);
             }
             roster.forget(id);
@@ -224,7 +227,7 @@ impl Fleet {
     #[doc(hidden)] // internal
     pub fn delivery(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {
         let mut delivery = self.0.roster.lock().delivery(file, latest, legacy);
-        delivery.machines.sort_unstable_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
+        delivery.machines.sort_by_cached_key(|machine| (machine.state, natural(&machine.name)));
         delivery
     }
 

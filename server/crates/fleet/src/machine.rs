@@ -15,13 +15,14 @@ use grapevine_control::wire::deploy_status::Disk;
 use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::roster::{StoredMachine, Suffix};
-use grapevine_control::wire::slot::{Change, SlotReport};
+use grapevine_control::wire::slot::{Change, NameReport, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{Order, Progress, RolloutId, progress_in};
 use grapevine_control::wire::turn::{Hold, HoldMark, HoldOut, TurnOrder};
+use grapevine_control::wire::urgency::Urgent;
 use grapevine_control::wire::wait::Wait;
 use roaring::RoaringBitmap;
-use shared::format::printable;
+use shared::format::{age, natural, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::labels::Labels;
@@ -33,6 +34,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
+use crate::slot_index::SlotIndex;
 use crate::standing::{Facts, Part, Presence};
 use crate::versions::{VersionIndex, key_of};
 
@@ -75,6 +77,7 @@ pub(crate) struct Machine {
     pub(crate) records: BTreeMap<NameKey, DeploymentReport>,
     /// The latest report of its latest connection to this process. Peers up to Grapevine 0.5.0 send none.
     pub(crate) slots: Option<Arc<SlotReport>>,
+    pub(crate) slot_index: SlotIndex,
     /// Why it gets no turn for each name.
     pub(crate) waits: BTreeMap<NameKey, Arc<Wait>>,
     /// The names that have been announced as unhealthy, and have not passed since.
@@ -145,6 +148,7 @@ pub(crate) struct Trials {
     pub(crate) told_hold: HoldMark,
     pub(crate) told_drain: HoldMark,
     pub(crate) told_restarts: BTreeMap<String, u64>,
+    pub(crate) told_urgent: Vec<Urgent>,
     /// The version of the latest inquiry that was answered for each name.
     pub(crate) told_ties: BTreeMap<NameKey, Version>,
     /// The time of the latest policy record that was sent for each name.
@@ -196,6 +200,7 @@ impl Machine {
             live: BTreeMap::new(),
             records: BTreeMap::new(),
             slots: None,
+            slot_index: SlotIndex::default(),
             waits: BTreeMap::new(),
             unhealthy: BTreeSet::new(),
             unrecovered: BTreeMap::new(),
@@ -277,6 +282,16 @@ impl Machine {
         before.as_ref() != Some(record)
     }
 
+    pub(crate) fn set_slots(&mut self, report: Option<SlotReport>) {
+        self.slot_index = report.as_ref().map(SlotIndex::of).unwrap_or_default();
+        self.slots = report.map(Arc::new);
+    }
+
+    /// Returns its report of a name in each service that has it.
+    pub(crate) fn reports_on(&self, name: NameKey) -> impl Iterator<Item = (&ServiceReport, &NameReport)> {
+        self.slots.iter().flat_map(move |report| self.slot_index.find(report, name))
+    }
+
     fn review_hold(&mut self) {
         self.reported_hold = self.records.values().map(|record| record.hold).max().unwrap_or_default();
     }
@@ -342,6 +357,17 @@ impl Machine {
             message,
             confirmed: self.knows_hold(),
         })
+    }
+
+    /// Says since when it has not been online.
+    pub(crate) fn absence(&self) -> String {
+        let age = self.last_seen_ms.map(|ms| age(clock::now_ms().saturating_sub(ms) / 1000));
+        match (self.state, age) {
+            (MachineState::Stopped, Some(age)) => format!("stopped {age} ago"),
+            (_, Some(age)) => format!("last seen {age} ago"),
+            (_, None) if self.in_census => "joined the overlay but has never reported; see --report-to".to_owned(),
+            (_, None) => "has never reported".to_owned(),
+        }
     }
 
     pub(crate) fn presence(&self) -> Presence {
@@ -470,7 +496,7 @@ impl Machine {
 
     pub(crate) fn out(&self, id: PeerId, last_rejection: Option<String>) -> MachineOut {
         let mut deployments: Vec<_> = self.records.values().flat_map(|record| record.definitions.clone()).collect();
-        deployments.sort_by(|a, b| a.name.cmp(&b.name));
+        deployments.sort_by_cached_key(|definition| natural(&definition.name));
         MachineOut {
             id,
             name: self.name.clone(),

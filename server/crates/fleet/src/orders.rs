@@ -6,15 +6,18 @@ use grapevine_base::hint::Hint;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::machine::MachineOut;
-use grapevine_control::wire::service_status::ServiceStatus;
+use grapevine_control::wire::service_status::{ServiceGroup, ServiceStatus};
+use grapevine_control::wire::slot::{Cause, Change, NameReport, ServiceReport};
 use grapevine_control::wire::turn::{Hold, HoldMark};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::turns::Agenda;
 use shared::format::{listed, printable};
 use shared::ids::PeerId;
 
 use crate::machine::Machine;
-use crate::{Fleet, ServicePart};
+use crate::roster::services::groups;
+use crate::{Fleet, ServiceDetail, ServicePart};
 
 #[derive(Debug, thiserror::Error)]
 pub enum OrderError {
@@ -26,7 +29,9 @@ pub enum OrderError {
     NoDeployment(String),
     #[error("{0} is held, and so changes nothing; run {hint} first", hint = Hint::client("machines unhold").operand(.0))]
     Held(String),
-    #[error("the service has no policy, so all its machines would restart at once; add `policy = {{}}` to its table")]
+    #[error(
+        "the service has no policy, so all its machines would restart at once; add `policy = {{}}` to its table, or pass --now"
+    )]
     NoPolicy,
     #[error("no machine can restart the service: it has no `reload`, has not started, or all its machines are offline")]
     NothingToRestart,
@@ -50,6 +55,14 @@ fn require_current<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> Resul
     if names.is_empty() { Ok(()) } else { Err(OrderError::TooOld(names)) }
 }
 
+/// Returns whether a name waits for an operator's restart, or is in the middle of one that has not failed.
+fn is_restarting(service: &ServiceReport, name: &NameReport, counter: u64) -> bool {
+    let is_order = |change: Change| matches!(change.cause, Cause::Order(_));
+    let is_behind = name.restarted.is_some_and(|restarted| restarted < counter);
+    let is_under_way = name.is_changing && service.outage.is_none();
+    name.wants.is_some_and(is_order) || (is_under_way && (is_behind || name.made.is_some_and(|it| is_order(it.change))))
+}
+
 async fn require_current_hosts(store: &Store) -> Result<(), OrderError> {
     if store.has_host_without_orders().await? { Err(OrderError::OldHost) } else { Ok(()) }
 }
@@ -61,8 +74,18 @@ impl Fleet {
         self.0.roster.lock().service_names()
     }
 
-    pub fn service(&self, name: &str, parts: &[ServicePart]) -> ServiceStatus {
-        self.0.roster.lock().service_status(name, parts)
+    /// Includes the ephemeral machines that have stopped, because they would obey an order on their return.
+    pub fn service_groups(&self, service: &str) -> Vec<ServiceGroup> {
+        groups(self.0.roster.lock().machines().values(), &[service.to_owned()])
+    }
+
+    /// Returns none if all machines deploy the same names in the service.
+    pub fn differing_groups(&self, service: &str) -> Vec<ServiceGroup> {
+        self.0.roster.lock().differing_groups(&[service.to_owned()])
+    }
+
+    pub fn service(&self, name: &str, parts: &[ServicePart], detail: ServiceDetail) -> ServiceStatus {
+        self.0.roster.lock().service_status(name, parts, detail)
     }
 
     pub fn machine(&self, id: PeerId) -> Option<MachineOut> {
@@ -76,28 +99,37 @@ impl Fleet {
         Ok(())
     }
 
-    pub async fn restart(&self, store: &Store, service: &str) -> Result<(), OrderError> {
-        let policies = store.agenda().await?.policies;
-        let known = self.update(|roster| {
+    /// With `is_now`, all machines restart at once. That hurries an earlier restart which is unfinished.
+    pub async fn restart(&self, store: &Store, service: &str, is_now: bool) -> Result<(), OrderError> {
+        let Agenda { policies, orders, .. } = store.agenda().await?;
+        let counter = orders.restarts.get(service).copied().unwrap_or(0);
+        let (known, is_unfinished) = self.update(|roster| {
             let machines = || roster.machines().values().filter(|it| it.records_of(service).next().is_some());
             require_current(machines())?;
 
             let paced = roster.services(&policies).paced();
-            if machines().count() > 1
+            if !is_now
+                && machines().count() > 1
                 && machines().flat_map(|it| it.records_of(service)).any(|it| !paced.contains(&it.name))
             {
                 return Err(OrderError::NoPolicy);
             }
             let started = machines().filter(|it| it.records_of(service).all(|own| !it.is_out_of_service(own.name)));
-            started
-                .flat_map(|it| it.reports_of(service))
-                .filter_map(|(_, it)| it.restarted)
-                .max()
-                .ok_or(OrderError::NothingToRestart)
+            let known = started.flat_map(|it| it.reports_of(service)).filter_map(|(_, it)| it.restarted).max();
+            let online = machines().filter(|it| it.is_online() && !it.is_held());
+            let is_unfinished =
+                online.flat_map(|it| it.reports_of(service)).any(|(own, name)| is_restarting(own, name, counter));
+            Ok((known.ok_or(OrderError::NothingToRestart)?, is_unfinished))
         })?;
 
         require_current_hosts(store).await?;
-        store.order_restart(service.to_owned(), known).await?;
+        if !(is_now && is_unfinished) {
+            store.order_restart(service.to_owned(), known).await?;
+        }
+        if is_now {
+            store.hurry_restart(service.to_owned()).await?;
+            self.wake_rollouts();
+        }
         Ok(self.read_orders(store).await?)
     }
 

@@ -9,11 +9,14 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_base::hint::Hint;
 use grapevine_control::rollout::coordinator::HEARTBEAT_MS;
+use grapevine_control::rollout::gate::Coordination;
 use grapevine_control::rollout::gate::{self, Findings, Ledger, View};
+use grapevine_control::wire::facts::Changing;
 use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, RolloutId};
+use grapevine_control::wire::urgency::Urgent;
 use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
@@ -50,6 +53,7 @@ const MAX_STALL: Duration = Duration::from_secs(10);
 pub struct Audience {
     pub machines: usize,
     pub unstaged: Vec<String>,
+    pub changing: Vec<Changing>,
     pub reverting: Vec<String>,
     pub reverting_to: BTreeSet<Version>,
     /// Whether any of `reverting` is online.
@@ -142,6 +146,7 @@ impl Fleet {
         Audience {
             machines: deploying().count(),
             unstaged: roster.unstaged(update),
+            changing: roster.changing(key),
             reverting: deploying().filter(is_reverting).map(|(_, machine)| machine.name.clone()).collect(),
             reverting_to: deploying()
                 .filter(is_reverting)
@@ -226,6 +231,8 @@ impl<B: Backend> Driver<B> {
         self.announce_settings(&agenda);
 
         let Agenda { files, policies, holds, orders, now_ms: read_ms, .. } = agenda;
+        let urgent_restarts = orders.urgent(read_ms);
+        let urgent = [self.urgent_releases(&files, read_ms).await?, urgent_restarts.clone()].concat();
         let active: BTreeSet<_> =
             files.iter().filter(|(_, it)| it.rollout.is_some()).map(|(file, _)| file.clone()).collect();
         self.serve_candidates(&files);
@@ -240,10 +247,12 @@ impl<B: Backend> Driver<B> {
         // The policies and the requests come from one reading of the roster. A request that had arrived in between could
         // be for a service whose policy the earlier reading lacks.
         let view = self.backend.roster(|roster| {
+            roster.note_holders(&ledger);
             // A restarted peer continues in its slot once it hears of the policy, so it must hear of a hold first.
             for (machine, hold) in &holds {
                 roster.set_hold(*machine, hold.clone());
             }
+            roster.announce_urgent(&urgent);
             roster.set_orders(&orders);
             roster.answer_inquiries(inquiries, &orders);
             let services = roster.services(&policies);
@@ -253,7 +262,7 @@ impl<B: Backend> Driver<B> {
                 roster.gate_view(&ledger, &claimed, services, &pulse)
             };
             roster.announce_policies(&view.services, |name| view.files.contains_key(&name));
-            view
+            View { urgent_restarts, ..view }
         });
         for id in view.forgotten.iter().filter(|id| !holds.iter().any(|(it, hold)| it == *id && hold.mark.is_held)) {
             self.backend.revoke(*id).await?;
@@ -263,6 +272,25 @@ impl<B: Backend> Driver<B> {
         self.backend.roster(|roster| roster.answer(&ledger, findings));
         self.tell_rollouts(&ledger, &active, unended, now_ms).await?;
         Ok(is_idle)
+    }
+
+    /// Returns the versions and aborts that `--now` covers. A machine needs to hear of them even if it asks for no turn.
+    async fn urgent_releases(&self, files: &Ledger, now_ms: u64) -> Result<Vec<Urgent>, StoreError> {
+        let is_urgent = |(_, stored): &(&FileId, &Coordination)| now_ms < stored.turns.urgent_until_ms;
+        let wanted: Vec<_> = files.iter().filter(is_urgent).map(|(file, _)| file.clone()).collect();
+        let mut urgent = Vec::new();
+        if wanted.is_empty() {
+            return Ok(urgent);
+        }
+
+        for (file, latest) in self.backend.latest_versions(&wanted).await? {
+            if let Some((stored, name)) = files.get(&file).zip(self.backend.roster(|roster| roster.key_of_file(&file)))
+            {
+                let stored = Coordination { rollout: None, turns: stored.turns.clone(), latest: Some(latest) };
+                urgent.extend(stored.urgent(name, now_ms));
+            }
+        }
+        Ok(urgent)
     }
 
     /// Sends the offers of a committed step, and ends the `unended` trials of rollouts that are over. The files in `active`

@@ -5,6 +5,7 @@ mod discovery;
 mod findings;
 mod gate_view;
 mod last_reports;
+mod operations;
 mod orders;
 mod publishing;
 mod records;
@@ -16,10 +17,12 @@ pub(crate) mod services;
 mod sharing;
 mod standings;
 pub(crate) mod summary;
+mod survey;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trials;
 mod turns;
+mod vanished;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -65,6 +68,8 @@ pub(crate) struct Roster {
     server: PeerId,
     index: VersionIndex,
     machines: BTreeMap<PeerId, Machine>,
+    /// Stands in for each holder that is not among `machines`.
+    vanished: BTreeMap<PeerId, Machine>,
     /// When each machine was forgotten. Stops the census and the member registry from adding it again.
     forgotten: BTreeMap<PeerId, u64>,
     /// Whether each member in the CA's registry was invited as ephemeral, including those that are not listed.
@@ -107,6 +112,7 @@ impl Roster {
             unpublished: machines.keys().copied().collect(),
             stale: machines.keys().copied().collect(),
             machines,
+            vanished: BTreeMap::new(),
             forgotten,
             enrolled: BTreeMap::new(),
             neighbours: BTreeMap::new(),
@@ -196,7 +202,7 @@ impl Roster {
             let last_rejection = machine.info.rejections.as_ref().map(|rejections| self.last_rejection(rejections));
             machine.out(*id, last_rejection)
         };
-        self.machines.iter().filter(|(id, _)| is_wanted(id)).map(out).collect()
+        self.listed().filter(|(id, _)| is_wanted(id)).map(out).collect()
     }
 
     pub(crate) fn counts(&self, file: &FileRecord) -> RolloutCounts {
@@ -304,7 +310,8 @@ impl Roster {
 
     /// Removes a machine. It returns if it reports again.
     pub(crate) fn forget(&mut self, id: PeerId) {
-        let Some(machine) = self.machines.remove(&id) else { return };
+        let stand_in = self.vanished.remove(&id);
+        let Some(machine) = self.machines.remove(&id).or(stand_in) else { return };
         self.note_forgotten(id, &machine);
         self.hub.emit(Event::MachineForgotten { peer: id, name: machine.name });
         self.forgotten.insert(id, clock::now_ms());

@@ -271,14 +271,20 @@ impl AccountRegistry {
         let (registry, id) = (self.clone(), id.to_owned());
         drop(spawn_blocking(move || {
             let _permit = permit;
-            let result = registry.change(move |accounts| {
-                accounts.tokens.get_mut(&id).into_iter().for_each(|token| token.used_ms = Some(now_ms));
-                Ok(())
-            });
-            if let Err(error) = result {
+            if let Err(error) = registry.save_use(id, now_ms) {
                 warn!(error = &error as &dyn std::error::Error, "failed to record the token's last-used time");
             }
         }));
+    }
+
+    /// Writes nothing for a token that is gone, or a deleted file would return without its accounts. Blocking.
+    fn save_use(&self, id: String, now_ms: u64) -> Result<(), AccountsError> {
+        let result = self.change(move |accounts| {
+            let token = accounts.tokens.get_mut(&id).ok_or_else(|| AccountsError::NoToken(id.clone()))?;
+            token.used_ms = Some(now_ms);
+            Ok(())
+        });
+        if matches!(result, Err(AccountsError::NoToken(_))) { Ok(()) } else { result }
     }
 }
 
@@ -485,7 +491,12 @@ mod tests {
         change_role(dir.path(), &user("eve"), UserRole::Admin).unwrap();
         change_role(dir.path(), &user("ann"), UserRole::User).unwrap();
         assert_eq!(registry.vouched_for(user("ann")).unwrap().role, UserRole::User);
+
+        // The uses above may still be being saved.
+        let lock = private_file::lock(&dir.path().join(LOCK)).unwrap();
         fs::remove_file(dir.path().join(FILE)).unwrap();
+        drop(lock);
+        registry.save_use(anns[4..16].to_owned(), 1).unwrap();
         assert!(registry.now().is_err(), "deleting the file must not disable authentication");
     }
 }

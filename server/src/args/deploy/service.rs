@@ -14,8 +14,8 @@ use super::{
 
 const KEYS: &str = "name, labels, unit, unit-file, reload, health, ready, drain, undrain, stop, policy, canary, \
                     timeout, removed and deploy";
-const DEPLOYMENT_KEYS: &str =
-    "name, path, after, check, reload, shared, hard-links, owner, group and mode; the others belong to the service";
+const DEPLOYMENT_KEYS: &str = "name, path, after, check, reload, shared, hard-links, renew-times, owner, group and mode; \
+                               the others belong to the service";
 const POLICY_KEYS: &str = "stages, max-parallel, max-failures, soak and one-zone-at-a-time";
 /// Each deployment gets a copy of the keys of its service.
 const MAX_COPIED_BYTES: usize = 256 << 10;

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
+use grapevine_base::flag_values::duration;
 use grapevine_control::wire::systemd::{PortDrain, Systemd, Unit};
 use grapevine_deploy::deploy::Program;
 use grapevine_deploy::deploy::systemd::arguments;
@@ -23,8 +25,10 @@ pub(super) fn read(table: &mut Table) -> Result<Systemd, String> {
     }
 
     let has_port = table.iter().any(|(key, value)| key.eq_ignore_ascii_case("drain") && value.is_table());
-    let drain = if has_port { field(table, "drain", port_drain)? } else { None };
-    Ok(Systemd { units, unit_files, drain, ..Systemd::default() })
+    let (drain, drain_wait) = if has_port { field(table, "drain", port_drain)? } else { None }.unzip();
+    let lacks_timeout =
+        drain.is_some_and(|it| it.delays) && !table.keys().any(|key| key.eq_ignore_ascii_case("timeout"));
+    Ok(Systemd { units, unit_files, drain, drain_wait: drain_wait.flatten(), lacks_timeout, ..Systemd::default() })
 }
 
 /// Fails if a `[[peer.deploy]]` table has any of the keys.
@@ -111,7 +115,7 @@ fn unit_file(text: &str) -> Result<(Unit, PathBuf), String> {
     Ok((unit, path))
 }
 
-fn port_drain(value: &Value) -> Result<PortDrain, String> {
+fn port_drain(value: &Value) -> Result<(PortDrain, Option<Duration>), String> {
     let mut table = value.as_table().cloned().unwrap_or_default();
     let number = |value: &Value| {
         text_of(value)
@@ -121,6 +125,7 @@ fn port_drain(value: &Value) -> Result<PortDrain, String> {
     };
     let port = field(&mut table, "port", number)?;
     let delays = field(&mut table, "delay", boolean)?.unwrap_or(false);
-    refuse_rest(&table, "port and delay")?;
-    Ok(PortDrain { port: port.ok_or("the table needs a port")?, delays })
+    let wait = field(&mut table, "wait", |value| duration(&text_of(value)?))?;
+    refuse_rest(&table, "port, delay and wait")?;
+    Ok((PortDrain { port: port.ok_or("the table needs a port")?, delays }, wait))
 }

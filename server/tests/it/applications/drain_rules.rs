@@ -81,14 +81,19 @@ fn dial_locally(host: &str) -> Process {
     start_client(Command::new("bash"), host, PORT)
 }
 
-/// Runs the commands that a unit has for a key such as `ExecStart`.
+/// Returns the words of a key such as `ExecStart`, as systemd expands them.
+fn words(unit: &str, key: &str) -> Vec<String> {
+    let line = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).unwrap();
+    shlex::split(&line.replace("%i", &PORT.to_string()).replace("$$", "$")).unwrap()
+}
+
+fn variable(unit: &str) -> String {
+    words(unit, "Environment")[0].strip_prefix("RULES=").unwrap().to_owned()
+}
+
 fn execute(unit: &str, key: &str) {
-    let prefix = format!("{key}=");
-    assert!(unit.contains(&prefix), "the unit has no {key}");
-    for line in unit.lines().filter_map(|line| line.strip_prefix(&prefix)) {
-        // nft joins its arguments, so they need no quotes.
-        configure(&shlex::split(line).unwrap().join(" ").replace("%i", &PORT.to_string()));
-    }
+    // nft joins its arguments, so they need no quotes.
+    configure(&words(unit, key).join(" ").replace("${RULES}", &variable(unit)));
 }
 
 fn rules() -> String {
@@ -110,7 +115,7 @@ fn held_connections(process: &str) -> usize {
 fn drain_refuses_only_new_connections_from_other_hosts() {
     let Some(network) = Network::enter() else { return };
     let mut open = ADDRESSES.map(|host| network.accept(network.dial(host)));
-    execute(DRAIN, "ExecStart");
+    execute(DRAIN, "ExecStartPre");
     for host in ADDRESSES {
         network.dial(host).wait_for_log("Connection refused");
     }
@@ -132,11 +137,11 @@ fn commands_can_be_repeated_and_a_stop_leaves_only_the_rules_of_others() {
     configure("nft add table inet firewall");
     let before = rules();
     for unit in [DRAIN, DELAY] {
-        execute(unit, "ExecStart");
+        execute(unit, "ExecStartPre");
         let drained = rules();
         assert_ne!(drained, before);
         // The second stop and the second reload find no table, as after a flush by the firewall.
-        for key in ["ExecStart", "ExecReload", "ExecStopPost", "ExecStopPost", "ExecReload", "ExecStopPost"] {
+        for key in ["ExecStartPre", "ExecReload", "ExecStopPost", "ExecStopPost", "ExecReload", "ExecStopPost"] {
             execute(unit, key);
             assert_eq!(&rules(), if key == "ExecStopPost" { &before } else { &drained }, "{key}");
         }
@@ -147,10 +152,29 @@ mod slow {
     use super::*;
 
     #[test]
+    fn rule_returns_after_a_flush() {
+        let Some(_balancer) = private_network() else { return };
+        for unit in [DRAIN, DELAY] {
+            execute(unit, "ExecStartPre");
+            let drained = rules();
+            let words = words(unit, "ExecStart");
+            let mut shell = Command::new(words[0].trim_start_matches('-'));
+            shell.env("RULES", variable(unit));
+            shell.env("PATH", format!("{}:/usr/bin:/bin", Path::new(&program("nft")).parent().unwrap().display()));
+            let keeper = Process::start_via(shell, &[&words[1], &words[2]]);
+
+            configure("nft flush ruleset");
+            wait_for("the rule returns", || rules() == drained);
+            drop(keeper);
+            execute(unit, "ExecStopPost");
+        }
+    }
+
+    #[test]
     fn delay_holds_new_connections_except_those_of_health_checks() {
         let Some(network) = Network::enter() else { return };
         let mut open = ADDRESSES.map(|host| network.accept(network.dial(host)));
-        execute(DELAY, "ExecStart");
+        execute(DELAY, "ExecStartPre");
         for host in ["127.0.0.1", "::1"] {
             network.accept(dial_locally(host)).assert_works();
         }

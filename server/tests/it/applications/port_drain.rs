@@ -10,7 +10,7 @@ use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::wait::eventually;
 
 use crate::applications::shop::Shop;
-use crate::applications::{printed, push};
+use crate::applications::{printed, push, wait_for_output};
 
 fn keys(port: u16) -> String {
     format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port} }}")
@@ -142,13 +142,56 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn push_warns_while_nothing_listens_on_the_drained_port() {
+    async fn drain_waits_as_long_as_its_definition_says_until_an_operator_hurries() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let keys = |wait| {
+            format!("unit = 'shop'\nhealth = ['/bin/true']\ndrain = {{ port = {port}, delay = true, wait = '{wait}' }}")
+        };
+        let shop = Shop::start(&fleet, &keys("1s")).await;
+        let _socket = connect("127.0.0.2", port);
+        let report = push(&shop.workspace, "two", 0);
+        assert!(report.contains("after a drain of 1s; for long requests, raise `drain.wait`"), "{report}");
+        assert!(report.contains("set `timeout`"), "{report}");
+
+        shop.define(&keys("1h"));
+        shop.workspace.write("code/page", "three");
+        shop.workspace.run("push code");
+        shop.wait_until_active(&format!("grapevine-delay@{port}")).await;
+        shop.workspace.run("rollback code --to 1 --now --wait 1m");
+        assert_eq!(shop.workspace.read("live/page"), "one");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn push_warns_while_the_drain_stops_no_connection_to_the_service() {
         let fleet = Fleet::cluster(0, &[]);
         let [port] = free_ports();
         let shop = Shop::start(&fleet, &keys(port)).await;
         assert!(push(&shop.workspace, "two", 0).contains("nothing listens"));
 
-        let _listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        assert!(!push(&shop.workspace, "three", 0).contains("nothing listens"));
+        let _listener = TcpListener::bind(("127.0.0.2", port)).unwrap();
+        assert!(push(&shop.workspace, "three", 0).contains("its service listens only on loopback"));
+
+        shop.define(&keys(port).replace(" }", ", delay = true }\ntimeout = '1m'"));
+        let report = push(&shop.workspace, "four", 0);
+        assert!(!report.contains(&format!("port {port}")), "{report}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn first_start_with_delay_gets_no_warning_before_it_listens() {
+        let fleet = Fleet::cluster(0, &[]);
+        let [port] = free_ports();
+        let keys = format!(
+            "unit = 'shop'\nhealth = ['/bin/test', '-e', '../../up']\ntimeout = '1m'\ndrain = {{ port = {port}, delay = true }}"
+        );
+        let shop = Shop::join(&fleet, &keys).await;
+        shop.workspace.write("code/page", "one");
+        shop.workspace.run("push code");
+        wait_for_output(&shop.workspace, "status shop", "last error").await;
+
+        let _listener = TcpListener::bind(("127.0.0.2", port)).unwrap();
+        shop.workspace.write("up", "");
+        shop.workspace.run("status code --wait 1m");
+        assert_eq!(shop.machine.process().count("nothing listens"), 0);
     }
 }

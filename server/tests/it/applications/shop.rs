@@ -27,6 +27,10 @@ pub(super) const CAUSE: &str = "ModuleNotFoundError: No module named 'payments'"
 /// | `missing-UNIT` | The unit is not installed |
 /// | `denied-UNIT` | The peer may only look at the unit |
 /// | `disabled-UNIT` | The unit would not start at boot |
+/// | `hung-UNIT` | A restart waits for the old process until the file is gone |
+/// | `unready-UNIT` | With the page `unready`, a start never finishes |
+/// | `part-UNIT` | The unit wants the one that the file names, which is `PartOf` it |
+/// | `properties-UNIT` | The unit has these properties instead |
 /// | `not-booted` | systemd is not running |
 pub(super) struct Shop {
     pub(super) machine: Node,
@@ -36,6 +40,14 @@ pub(super) struct Shop {
 impl Shop {
     /// Starts a machine whose service has `keys`, and makes the page `one` live.
     pub(super) async fn start(fleet: &Fleet, keys: &str) -> Self {
+        let shop = Self::join(fleet, keys).await;
+        push(&shop.workspace, "one", 0);
+        shop.take_changes();
+        shop
+    }
+
+    /// Like [`Self::start`], but publishes nothing.
+    pub(super) async fn join(fleet: &Fleet, keys: &str) -> Self {
         let workspace = Workspace::new(fleet);
         install_stand_ins(&workspace.path(""));
         write_service(&workspace, keys);
@@ -44,10 +56,7 @@ impl Shop {
         let machine = fleet.new_machine("web-1").variables([path, timers_divided_by(3)]);
         let machine = machine.config(&workspace.path("peer.toml")).start().await;
         workspace.run("policy code --stages 1 --soak 0");
-        push(&workspace, "one", 0);
-        let shop = Self { machine, workspace };
-        shop.take_changes();
-        shop
+        Self { machine, workspace }
     }
 
     /// Replaces the keys of the service.
@@ -59,7 +68,8 @@ impl Shop {
         peer.wait_for_log_count("the deployments again", count + 1, TIMEOUT);
     }
 
-    /// Changes a unit without the peer. The verb `crash-and-restart` is a crash under `Restart=always`.
+    /// Changes a unit without the peer. The verb `crash-and-restart` is a crash under `Restart=always`, and
+    /// `exit-and-restart` a successful exit.
     pub(super) fn systemctl(&self, verb: &str, unit: &str) {
         let mut command = Command::new(self.workspace.path("bin/systemctl"));
         assert!(command.arg(verb).arg(format!("{unit}.service")).status().unwrap().success());

@@ -2,6 +2,8 @@
 
 use std::{env, fs};
 
+use grapevine_base::flag_values::duration;
+use grapevine_testbed::deployment::SHORT_TIMEOUT;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::wait::{eventually, wait_for_content};
@@ -74,6 +76,22 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn time_that_the_old_process_takes_to_stop_does_not_fail_its_successor() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, &format!("unit = 'shop'\ntimeout = '{SHORT_TIMEOUT}'")).await;
+        shop.workspace.write("systemd/hung-shop.service", "");
+        shop.workspace.write("code/page", "two");
+        shop.workspace.run("push code");
+        shop.wait_until_stopped("shop").await;
+
+        // Outlasts `timeout`.
+        tokio::time::sleep(duration(SHORT_TIMEOUT).unwrap() * 3 / 2).await;
+        fs::remove_file(shop.workspace.path("systemd/hung-shop.service")).unwrap();
+        shop.workspace.run("status code --wait 1m");
+        assert_eq!(shop.workspace.read("live/page"), "two");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn disabled_unit_gives_a_warning_and_a_stopped_one_is_unhealthy() {
         let fleet = Fleet::cluster(0, &[]);
         let shop = Shop::start(&fleet, "unit = 'shop'").await;
@@ -85,6 +103,88 @@ mod slow {
         wait_for_output(&shop.workspace, "status code", "shop.service is inactive").await;
         shop.systemctl("restart", "shop");
         shop.machine.process().wait_for_log("is healthy again");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unit_that_nothing_starts_at_boot_gives_a_warning() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, "unit = 'shop'").await;
+        shop.workspace.write("systemd/properties-shop.service", "UnitFileState=static\n");
+        assert!(push(&shop.workspace, "two", 0).contains("shop.service has no [Install] section"));
+
+        shop.workspace.write("systemd/properties-shop.service", "UnitFileState=static\nTriggeredBy=shop.socket\n");
+        assert!(!push(&shop.workspace, "three", 0).contains("boot"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn target_is_no_check_unless_a_service_is_part_of_it() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, "unit = 'jobs.target'\ntimeout = '1h'").await;
+        assert!(push(&shop.workspace, "two", 0).contains("jobs.target has no process, so nothing checks a release"));
+        wait_for_output(&shop.workspace, "status shop", "no check on 1 of 1").await;
+
+        shop.workspace.write("systemd/part-jobs.target", "worker.service");
+        assert!(!push(&shop.workspace, "three", 0).contains("nothing checks"));
+        wait_for_output(&shop.workspace, "status shop", "healthy on 1 of 1").await;
+        let report = push(&shop.workspace, "crash worker.service", 1);
+        assert!(report.contains(&format!("worker.service has crashed: {CAUSE}")), "{report}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn successful_exit_is_a_crash_only_after_a_short_run() {
+        let fleet = Fleet::cluster(0, &[]);
+        let keys = "unit = 'shop'\nready = ['/bin/cp', '../../systemd/shop.service', '../../checked']\ntimeout = '1h'";
+        let shop = Shop::start(&fleet, keys).await;
+        let checked = shop.workspace.path("checked");
+        shop.workspace.run("policy code --soak 1h");
+        shop.workspace.write("code/page", "two");
+        shop.workspace.run("push code");
+        wait_for_output(&shop.workspace, "status shop", "soaking").await;
+
+        shop.workspace.write("systemd/properties-shop.service", "ActiveExitTimestampMonotonic=10000000\n");
+        shop.systemctl("exit-and-restart", "shop");
+        // A check that had begun before the restart may account for the first.
+        for _ in 0..3 {
+            fs::remove_file(&checked).unwrap();
+            wait_for_content(&checked, &shop.workspace.read("systemd/shop.service")).await;
+        }
+        assert_eq!(shop.machine.process().count("has crashed"), 0);
+
+        fs::remove_file(shop.workspace.path("systemd/properties-shop.service")).unwrap();
+        shop.systemctl("exit-and-restart", "shop");
+        assert!(printed(shop.workspace.expect(1, "status code --wait 1m")).contains("it has ended with status 0"));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn unit_of_the_wrong_type_fails_with_its_remedy() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, &format!("unit = 'shop'\ntimeout = '{SHORT_TIMEOUT}'")).await;
+        shop.workspace.write("systemd/properties-shop.service", "Type=notify\n");
+        shop.workspace.write("systemd/unready-shop.service", "");
+        let report = push(&shop.workspace, "unready", 1);
+        assert!(report.contains("has not reported that it is ready; make it call sd_notify"), "{report}");
+
+        shop.workspace.write("systemd/properties-shop.service", "Type=oneshot\nActiveState=inactive\n");
+        wait_for_output(&shop.workspace, "status shop", "has finished; set RemainAfterExit=yes").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn restart_without_permission_fails_at_once_with_its_own_error() {
+        if geteuid().is_root() {
+            rerun_current_test(unshare(&["--map-user=1000", "--map-group=1000"]).arg(env::current_exe().unwrap()));
+            return;
+        }
+        let [port] = free_ports();
+        for drain in [format!("drain = {{ port = {port} }}"), String::new()] {
+            let fleet = Fleet::cluster(0, &[]);
+            let shop = Shop::start(&fleet, &format!("unit = 'shop'\nhealth = ['/bin/true']\n{drain}")).await;
+            push(&shop.workspace, "crash shop.service", 1);
+            shop.workspace.run("status code --version 1 --wait 1m");
+
+            shop.workspace.write("systemd/denied-shop.service", "");
+            let report = printed(shop.workspace.expect(1, "restart shop --wait 1m"));
+            assert!(report.contains("install.sh --allow-unit shop") && !report.contains("timed out"), "{report}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

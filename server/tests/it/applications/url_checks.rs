@@ -59,6 +59,11 @@ fn serve(handler: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static)
 
 /// Serves HTTPS with a certificate that is its own authority, as `openssl req -x509` makes it.
 fn serve_self_signed() -> SocketAddr {
+    serve_if_named(|_name| true)
+}
+
+/// Closes the connection unless it `accepts` the name in the TLS handshake.
+fn serve_if_named(accepts: fn(Option<&str>) -> bool) -> SocketAddr {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(["shop.example".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -70,7 +75,11 @@ fn serve_self_signed() -> SocketAddr {
         .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
         .unwrap();
     let config = Arc::new(config);
-    serve(move |stream| respond(StreamOwned::new(ServerConnection::new(Arc::clone(&config)).unwrap(), stream)))
+    serve(move |mut stream| {
+        let mut connection = ServerConnection::new(Arc::clone(&config)).unwrap();
+        connection.complete_io(&mut stream)?;
+        if accepts(connection.server_name()) { respond(StreamOwned::new(connection, stream)) } else { Ok(()) }
+    })
 }
 
 /// Publishes each name, and starts a machine that deploys it with the given keys. Their timeouts run side by side.
@@ -91,12 +100,16 @@ async fn table_sends_its_headers_and_can_accept_a_self_signed_certificate() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
     let plain = serve(respond);
-    let tls = serve_self_signed();
+    let port = serve_if_named(|name| name == Some("shop.example")).port();
+    let unnamed = serve_if_named(|name| name.is_none());
+    let https = |host| format!("url = 'https://{host}/host', headers = {{ Host = 'shop.example' }}, verify = false");
     let checks = [
         ("host", format!("url = 'http://{plain}/host', headers = {{ Host = 'shop.example' }}")),
         ("token", format!("url = 'http://{plain}/token', headers = {{ Authorization = '{TOKEN}' }}")),
         ("secure", format!("url = 'http://{plain}/secure', headers = {{ X-Forwarded-Proto = 'https' }}")),
-        ("tls", format!("url = 'https://{tls}/host', headers = {{ Host = 'shop.example' }}, verify = false")),
+        ("named", https(format!("127.0.0.1:{port}"))),
+        ("resolved", https(format!("localhost:{port}"))),
+        ("unnamed", https(unnamed.to_string())),
     ];
     let names = checks.map(|(name, check)| (name, format!("health = {{ {check} }}\nready = {{ {check} }}")));
     let _machine = deploy(&fleet, &workspace, "1m", &names).await;

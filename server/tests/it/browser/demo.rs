@@ -22,6 +22,9 @@ mod slow {
         let browser = Browser::open(&format!("{}/", fleet.url)).await;
         browser.wait_for_text("map-release", "demo/site").await;
         browser.wait_for_count(".place:not([hidden]) [data-testid='demo'] a[href^='../demo/web-']", 5).await;
+        let phone = serde_json::json!({"width": 360, "height": 740, "deviceScaleFactor": 1, "mobile": false});
+        browser.devtools("Emulation.setDeviceMetricsOverride", phone).await;
+        browser.wait_until("return document.querySelector('.demo').getBoundingClientRect().bottom < 370").await;
         check_appearance(&browser, "demo").await;
 
         let mut disturbed = BTreeSet::new();
@@ -41,7 +44,7 @@ mod slow {
             }
         };
         tokio::join!(browser.click_button("Push a broken release"), visitors);
-        browser.wait_for_text("map-release", "Aborted").await;
+        browser.wait_for_text("map-release", "aborted in stage 1 of 3").await;
         browser.wait_for_text("map-release", "The other four never ran it.").await;
         let reason = fleet.get::<ReleaseOut>(&path).await.stages.unwrap().reason.unwrap();
         assert!(disturbed.iter().all(|name| reason.starts_with(name)), "{disturbed:?}: {reason}");
@@ -59,6 +62,13 @@ mod slow {
         for (url, _) in &sites {
             assert!(fetch(url).await.unwrap().contains("the good release of"));
         }
+
+        // The service has one artifact, and therefore one page.
+        browser.eval("location.hash = '#services/site'").await.unwrap();
+        browser.wait_for_text("release-policy", "stages 1, 50%, 100%").await;
+        browser.click_button("Restart…").await;
+        browser.click_button("Restart").await;
+        browser.wait_for_text("operation", "Restart: finished").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }
 }

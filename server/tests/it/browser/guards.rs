@@ -51,10 +51,10 @@ mod slow {
         browser.wait_for_text("publish", "1 held: web-3.").await;
         assert_eq!(fleet.get::<Vec<FileOut>>("/files").await.len(), 1, "the drop must publish nothing");
         browser.click_button("Publish now").await;
-        browser.wait_for_text("release-status", "Rolling out").await;
+        browser.wait_for_text("operation", "Rollout of v").await;
         browser.click_button("Pause").await;
         browser.wait_for_text("release-history", "Paused").await;
-        browser.wait_until("return [...document.querySelectorAll('.release .primary')].filter(it => it.checkVisibility()).map(it => it.closest('[aria-current]') && it.innerText).join() == 'Resume'").await;
+        browser.wait_until("return [...document.querySelectorAll('.release .primary')].filter(it => it.checkVisibility()).map(it => it.closest('.operation') && it.innerText).join() == 'Resume'").await;
 
         browser.eval(&format!("location.hash = '#files/{}'", file.id)).await.unwrap();
         browser.click("#roll-back-1").await;
@@ -132,7 +132,7 @@ mod slow {
         let workspace = Workspace::new(&fleet);
         let _site = site(&fleet, &workspace).await;
         let browser = Browser::open(&format!("{}/ui/#releases/alice/site", fleet.url)).await;
-        browser.wait_for_text("release-status", "Live on 3 of 3").await;
+        browser.wait_for_text("operation", ": finished").await;
         // Longer than the interval of the views that poll.
         let quiet = Duration::from_secs(7).as_millis();
         let last = "Math.max(...performance.getEntriesByType('resource').filter(it => /release|history/.test(it.name)).map(it => it.startTime))";
@@ -154,7 +154,7 @@ mod slow {
             fleet.upload(&format!("new-{number}"), b"new").await;
         }
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-        browser.wait_for_text("headline", "1 name needs attention").await;
+        browser.wait_for_text("headline", " needs attention").await;
         browser.open_view("problems").await;
         browser.wait_for_text("problem", "alice/old").await;
     }

@@ -162,7 +162,7 @@ mod slow {
         browser.wait_until("return location.href.endsWith('/ui/#time')").await;
         browser.wait_for_text("event-row", "nginx.conf v1 failed on web-1").await;
 
-        browser.wait_until("return document.title == '1 name needs attention · Time · Grapevine'").await;
+        browser.wait_until("return document.title == 'alice/nginx.conf needs attention · Time · Grapevine'").await;
         browser.click("[data-testid='problems-link']").await;
         browser.wait_for_text("problem", "alice/nginx.conf\nDelivery of v1: 0 of 1 machine done, 1 failed").await;
         browser.wait_for_attribute("[data-testid='problem'] a", "href", &format!("#rollout/{}", file.id)).await;

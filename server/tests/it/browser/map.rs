@@ -57,15 +57,15 @@ mod slow {
         std::fs::remove_file(&gate).unwrap();
         workspace.write("site/page", "bad");
         workspace.run("push site");
-        browser.wait_for_text("map-machines", "web-2 drained on v1 · web-11 held on v1 · 2 ready on v1").await;
+        browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 updating on v1 · 2 waiting on v1").await;
         workspace.write("gate", "");
-        browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 soaking on v2 · 2 ready on v1").await;
+        browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 soaking on v2 · 2 waiting on v1").await;
         wait_for_colours(&browser, &["sure", "news"]).await;
         check_appearance(&browser, "map-soaking").await;
         assert_eq!(fleet.wait_for_machine("web-2", MachineState::Online).await.files_behind, Some(0));
 
         workspace.write("crash", "");
-        browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 reverted on v1 · 2 live on v1").await;
+        browser.wait_for_text("map-machines", "web-2 failed on v1 · web-11 held on v1 · 2 healthy on v1").await;
         browser.wait_for_text("map-release", "Stopped at web-2. The other three never ran it.").await;
         wait_for_colours(&browser, &["sure", "dead"]).await;
         check_appearance(&browser, "map-aborted").await;
@@ -79,7 +79,7 @@ mod slow {
         browser.click("[data-testid='release-row'] a").await;
         browser.wait_for_text("stages", "untouched").await;
         browser.wait_for_text("release-history", "v2 candidate").await;
-        let errors = "return document.querySelector('.release').innerText.split('health:').length - 1";
+        let errors = "return document.querySelector('.operation').innerText.split('health:').length - 1";
         assert_eq!(browser.eval(errors).await.unwrap(), 1);
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }

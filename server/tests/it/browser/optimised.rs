@@ -92,6 +92,6 @@ async fn deployed_name_loads_its_parser_and_opens_releases() {
     fleet.wait_for_rollout(&file, |delivery| delivery.done == 1).await;
 
     let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-    browser.wait_for_text("release-row", "Live on 1 of 1").await;
+    browser.wait_for_text("release-row", "No check on 1 of 1").await;
     assert_eq!(browser.console_errors().await, Vec::<String>::new());
 }

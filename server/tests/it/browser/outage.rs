@@ -1,11 +1,25 @@
-//! Dashboard uploads during a server outage.
+//! The dashboard while the server is out of reach.
 
 use grapevine_testbed::fleet::Fleet;
 
 use crate::support::browser::Browser;
 
 mod slow {
+    use grapevine_testbed::nginx::Nginx;
+    use grapevine_testbed::ports::free_ports;
+
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn proxy_that_drops_the_upgrade_is_named_as_the_cause() {
+        let fleet = Fleet::open(0, &[]);
+        let [port] = free_ports();
+        let forward = format!("proxy_set_header Host $http_host; location / {{ proxy_pass {}; }}", fleet.url);
+        let _proxy = Nginx::start(&format!("server {{ listen 127.0.0.1:{port}; {forward} }}\n"), port).await;
+
+        let browser = Browser::open(&format!("http://127.0.0.1:{port}/ui/")).await;
+        browser.wait_for_text("stale", "A proxy in between must forward the Upgrade").await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn queued_uploads_resume_and_failed_ones_can_be_retried() {

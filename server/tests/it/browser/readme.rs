@@ -30,17 +30,17 @@ async fn newcomer_follows_the_readme() {
     let readme = Readme::make_run();
     let (address, _) = readme.text.split_once("Open <").unwrap().1.split_once('>').unwrap();
     let browser = Browser::open(address).await;
-    browser.wait_for_text("map-release", "Live on 5 of 5").await;
+    browser.wait_for_text("map-release", "Healthy on 5 of 5").await;
     browser.wait_for_attribute(MAP, "data-peers", "6").await;
     browser.wait_for_text("peer-row", "runs demo/site v1").await;
 
     let [push_broken] = controls(&readme, address);
     browser.click_button(&push_broken).await;
-    browser.wait_for_text("map-machines", "reverted on v1 · 4 live on v1").await;
+    browser.wait_for_text("map-machines", "failed on v1 · 4 healthy on v1").await;
     assert_eq!(browser.eval("return location.hash").await.unwrap(), "", "the first page must stay");
 
     readme.push();
-    browser.wait_for_text("map-machines", "5 live on v2").await;
+    browser.wait_for_text("map-machines", "5 healthy on v2").await;
     browser.open_view("machines").await;
     let lines = "document.querySelector('table.machines').innerText.split('\\n')";
     browser.wait_until(&format!("return {lines}.filter(it => it.trim() === 'runs demo/site v2').length === 5")).await;
@@ -56,7 +56,7 @@ async fn newcomer_follows_the_readme() {
         if reloads {
             browser.devtools("Page.navigate", json!({"url": address})).await;
         }
-        browser.wait_for_text("map-release", "Live on 5 of 5").await;
+        browser.wait_for_text("map-release", "Healthy on 5 of 5").await;
         browser.wait_for_text("file-way", "README.md v1").await;
         browser.wait_for_text("file-way", "5 of 5 machines done").await;
     }

@@ -64,10 +64,10 @@ mod slow {
         let viewer = add_user_with_token(fleet.server.dir(), "vic", UserRole::Viewer);
 
         let browser = sign_in(&fleet, &admin).await;
-        for text in ["v3 failed on 2 of 2", "web-1, on v1: check", "Try <b>again</b>", "alice · "] {
+        for text in ["Update to v3: failed on web-1, web-2: check", "v1 on 2", "Try <b>again</b>", "alice · "] {
             browser.wait_for_text("release-row", text).await;
         }
-        browser.wait_for_text("headline", "1 name needs attention").await;
+        browser.wait_for_text("headline", "alice/web/nginx needs attention").await;
         browser.wait_for_count(".rail :is([href='#lab'], [data-testid='learn'])[hidden]", 2).await;
         check_appearance(&browser, "releases-list").await;
 
@@ -86,11 +86,11 @@ mod slow {
         check_appearance(&browser, "releases-machine").await;
         browser.click("[data-testid='machine-deployments'] a").await;
 
-        browser.click_button("Roll back to v1…").await;
+        browser.click("[data-roll-back='1']").await;
         browser.wait_for_focus("#changes-title").await;
         browser.wait_for_text("diff", "+keepalive 30;").await;
         browser.find("[data-testid='roll-back-confirm']").await.send_keys(ENTER).await.unwrap();
-        browser.wait_for_text("release-status", "Live on 2 of 2").await;
+        browser.wait_for_text("operation", "Rollback to v1, as v4: finished").await;
         browser.wait_for_text("release-change", "(rollback to v1)").await;
         browser.wait_for_text("release-change", "ann · ").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
@@ -140,7 +140,7 @@ mod slow {
         browser.click_button("Publish now").await;
         browser.wait_for_text("stages", "1 machine: 1 soaking").await;
         browser.click_button("Pause").await;
-        browser.wait_for_text("release-status", "an operator paused it").await;
+        browser.wait_for_text("operation", "an operator paused it").await;
         browser.click_button("Abort…").await;
         browser.wait_for_text("confirmation", "Abort the rollout of alice/web/nginx?").await;
         check_appearance(&browser, "releases-abort").await;
@@ -148,7 +148,8 @@ mod slow {
         browser.wait_for_focus("#release-title").await;
         browser.click_button("Abort…").await;
         browser.click_button("Abort the rollout").await;
-        browser.wait_for_text("release-status", "Aborted; back on v1").await;
+        browser.wait_for_text("operation", "aborted in stage 1 of 2").await;
+        browser.wait_for_text("runs", "v1 on 3").await;
         browser.wait_until("return document.body.innerText.includes('Changes from v1 to v2')").await;
         browser.click(".rail [href='#files']").await;
         browser.wait_for_text("file-remark", "rollout of v2 aborted in stage 1 of 2").await;
@@ -156,24 +157,24 @@ mod slow {
         browser.click("[data-testid='file-remark']").await;
         browser.click_button("Discard…").await;
         browser.click_button("Discard the candidate").await;
-        browser.wait_for_text("release-status", "Live on 3 of 3").await;
+        browser.wait_for_text("operation", ": finished").await;
         browser.wait_until("return !document.title.includes('attention')").await;
 
         set_policy("1, pause, 100%", "0").await;
         publish("keepalive 50", "Keep them open for longer", "in stages 1, pause, 100%").await;
         browser.click_button("Publish now").await;
-        browser.wait_for_text("release-status", "Paused at stage 2 of 3").await;
+        browser.wait_for_text("operation", "paused in stage 2 of 3").await;
         publish("listen 443 quic", "Enable HTTP/3", "This aborts the open rollout of v2.").await;
         browser.click_button("Publish now").await;
         browser.wait_for_text("release-change", "Enable HTTP/3").await;
-        browser.wait_for_text("release-status", "Paused at stage 2 of 3").await;
+        browser.wait_for_text("operation", "paused in stage 2 of 3").await;
         browser.wait_for_text("release-history", "alice aborted it").await;
         browser.wait_for_text("release-history", "Superseded").await;
         browser.wait_for_text("diff", "+listen 443 quic;").await;
         browser.click_button("Clear").await;
         check_appearance(&browser, "releases-staged").await;
         browser.click_button("Resume").await;
-        browser.wait_for_text("release-status", "Live on 3 of 3").await;
+        browser.wait_for_text("operation", ": finished").await;
         wait_for_content(&workspace.path("web-3/site.conf"), "listen 443 ssl;\nlisten 443 quic;\n").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }
@@ -221,7 +222,7 @@ mod slow {
             )
         };
         browser.click("[data-testid='release-row'] a").await;
-        browser.wait_for_text("release-status", "Rolling out").await;
+        browser.wait_for_text("operation", "Rollout of v2").await;
         browser.wait_until(&format!("return {} == 'Publish…'", offered(".release .deeds"))).await;
         browser.open_view("files").await;
         browser.wait_for_text("file-remark", "running").await;
@@ -241,7 +242,8 @@ mod slow {
 
         web.stall_rollback(&fleet, 1).await;
         browser.click("[data-testid='machine-deployments'] a").await;
-        browser.wait_for_text("release-status", "1 waiting · not changing web-3 (held: replacing a disk)").await;
+        browser.wait_for_text("release-machines", "waiting for web-").await;
+        browser.wait_for_text("runs", "1 held").await;
         check_appearance(&browser, "releases-turns").await;
         browser.click_button("Change all machines now…").await;
         browser.click_button("Restart them all").await;

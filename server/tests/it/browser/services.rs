@@ -1,4 +1,4 @@
-//! The page of a service, drains, and the server's verdicts in the other views.
+//! The page of a service, drains, and the three facts in the other views.
 
 use std::fs;
 
@@ -75,9 +75,9 @@ async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     let fleet = Fleet::cluster(0, &[]);
     let shop = Shop::declare(&fleet).await;
     let browser = Browser::open(&format!("{}/ui/#releases", fleet.url)).await;
-    browser.wait_for_text("service-row", "Not started on 2 of 2").await;
+    browser.wait_for_text("service-row", "Healthy on 0 of 2; 2 not started").await;
     shop.push("one", "code");
-    browser.wait_for_text("release-row", "Not started on 2 of 2 machines; it lacks alice/env").await;
+    browser.wait_for_text("release-row", "2 not started; it lacks alice/env").await;
     browser.wait_for_attribute("table.releases .fleet-cells", "aria-label", "2 not started").await;
     check_appearance(&browser, "service-unstarted").await;
 
@@ -87,11 +87,24 @@ async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     shop.push("two", "code --with env=env -m Together --wait 1m");
     browser.wait_for_text("service-change", "alice/code v2\nalice/env v2").await;
     browser.wait_for_count("[data-testid='service-change']", 3).await;
-    browser.wait_for_text("service-status", HEALTHY).await;
+    browser.wait_for_text("health", HEALTHY).await;
+
+    shop.workspace.run("policy code --soak 1h");
+    shop.push("bad", "code");
+    browser.wait_for_text("release-errors", "last error: connection refused").await;
+    browser.click_button("Pause").await;
+    browser.wait_for_text("operation", "Rollout of alice/code v3: paused").await;
+    browser.click_button("Abort…").await;
+    browser.click_button("Abort the rollout").await;
+    browser.wait_for_text("operation", "aborted in stage 1 of 2").await;
+    browser.click_button("Discard…").await;
+    browser.click_button("Discard the candidate").await;
+    shop.workspace.run("policy code --clear");
+    shop.workspace.run("status --service shop --wait 1m");
 
     shop.hooks.take_runs();
     confirm(&browser, "Restart").await;
-    browser.wait_for_text("service-status", "done on 2 of 2 machines").await;
+    browser.wait_for_text("operation", "Restart: finished").await;
     assert_eq!(shop.hooks.runs().iter().filter(|run| run.step == "reload").count(), 2);
 
     browser.click_button("Roll back…").await;
@@ -119,7 +132,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let shop = Shop::start(&fleet).await;
         let browser = Browser::open(&format!("{}/ui/#services/shop", fleet.url)).await;
-        browser.wait_for_text("service-status", HEALTHY).await;
+        browser.wait_for_text("health", HEALTHY).await;
         navigate(&browser, "#machines/web-2").await;
         browser.wait_for_count("table.machines a", 1).await;
         browser.click("table.machines a").await;
@@ -132,7 +145,8 @@ mod slow {
         navigate(&browser, "#releases/alice/code").await;
         shop.push("two", "code");
         browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
-        browser.wait_for_text("headline", "1 name needs attention · web-2 is drained").await;
+        browser.wait_for_text("headline", "alice/code needs attention · web-2 is drained").await;
+        browser.wait_for_text("problem-count", "2 problems").await;
         drop(browser);
 
         let admin = add_user_with_token(fleet.server.dir(), "ann", UserRole::Admin);
@@ -149,7 +163,7 @@ mod slow {
         browser.wait_for_text("blockage", "Hold web-2…").await;
         check_appearance(&browser, "service-blocked").await;
         confirm(&browser, "Undrain web-2").await;
-        browser.wait_for_text("service-status", HEALTHY).await;
+        browser.wait_for_text("health", HEALTHY).await;
         wait_for_content(&shop.workspace.path("web-10/code/page"), "two").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
     }
@@ -168,21 +182,22 @@ mod slow {
         browser.wait_for_text("machine-details", "web-10").await;
 
         navigate(&browser, "#releases/alice/code").await;
-        browser.wait_for_text("concerned", "View web-10").await;
-        browser.wait_for_text("release-history", "Unhealthy on 1 of 2").await;
-        assert_eq!(browser.eval(&format!("return /Roll back to/.test({BUTTONS})")).await.unwrap(), false);
+        browser.wait_for_text("health", "✕ Healthy on 1 of 2; 1 unhealthy").await;
+        browser.wait_for_text("release-machines", "connection refused").await;
+        browser.wait_for_count(".operation button.primary", 0).await;
 
         browser.open_view("releases").await;
         shop.workspace.run("machines hold web-10");
-        browser.wait_for_text("service-row", "✕ Unhealthy on 1 held machine").await;
+        browser.wait_for_text("service-row", "✕ Healthy on 1 of 2; 1 unhealthy").await;
+        browser.wait_for_text("release-row", "1 held").await;
         check_appearance(&browser, "service-sick").await;
         fs::remove_file(shop.workspace.path("sick-web-10")).unwrap();
         shop.workspace.run("machines unhold web-10");
         browser.wait_for_text("service-row", HEALTHY).await;
 
         shop.machines[1].stop();
-        browser.wait_for_text("release-row", "Live on 1 of 2 machines; 1 stopped").await;
-        browser.wait_for_count("table.releases strong[data-tone='wait']", 3).await;
+        browser.wait_for_text("release-row", "Healthy on 1 of 2; 1 stopped").await;
+        browser.wait_for_count("table.releases span[data-tone='wait']", 3).await;
         browser.wait_for_text("releases", "Needs attention 2").await;
         browser.wait_until("return document.title == 'web-10 is stopped · Releases · Grapevine'").await;
         shop.push("three", "code --now");

@@ -85,7 +85,7 @@ impl Fleet {
 
     /// The fix goes to the machine that is out of service first.
     async fn fix_failed_holder(&self) {
-        self.wait_for_status("api", "a failed change on web-3").await;
+        self.wait_for_status("api", "waiting for web-3 (failed)").await;
         assert_eq!(self.steps("api"), NO_STEPS);
         assert!(self.installation.path("srv/web-3/api/drained").exists());
 

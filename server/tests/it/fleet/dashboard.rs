@@ -186,7 +186,7 @@ mod slow {
             browser.wait_for_text("rollout", reason).await;
         }
         wait_for_condition(&fleet, Condition::RolloutFailed, true).await;
-        browser.wait_for_text("headline", "1 name needs attention").await;
+        browser.wait_for_text("headline", " needs attention").await;
         for (view, testid) in [("live", "peer-row"), ("machines", "machines")] {
             browser.open_view(view).await;
             browser.wait_for_text(testid, &name).await;

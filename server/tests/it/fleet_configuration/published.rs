@@ -34,7 +34,7 @@ pub(crate) async fn configuration_is_pushed_staged_and_rolled_back(fleet: &Fleet
 
     operator.define("shop", &WEB, "helth", "canary = 'host=web-2'");
     let report = operator.push_configuration(1);
-    assert!(report.contains("web-2  failed  health: alice/shop has become unhealthy: unknown step helth"), "{report}");
+    assert!(report.contains("web-2 failed: health: alice/shop has become unhealthy: unknown step helth"), "{report}");
     assert_eq!(machines[0].process().count("changed the deployment"), 0);
     workspace.run("status shop --wait 1m");
 

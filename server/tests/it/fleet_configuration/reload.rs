@@ -56,6 +56,8 @@ async fn config_from_can_be_removed_during_its_trial() {
 }
 
 mod slow {
+    use grapevine_control::wire::condition_code::ConditionCode;
+
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
@@ -153,10 +155,13 @@ mod slow {
         operator.push("docs", "two", " --wait 1m", 0);
         workspace.run("policy blog --soak 0");
         for app in ["blog", "shop"] {
-            operator.push(app, "two", " --wait 300ms", 3);
             operator.wait_for_output(&format!("status {app}"), "reports deployment_config_invalid").await;
+            operator.push(app, "two", " --wait 1m", 1);
         }
         fs::rename(workspace.path("unmounted"), workspace.path("mount")).unwrap();
+        operator.wait_for_output("status shop", "1 of 1 machine done").await;
+        fleet.wait_for_machines(|all| all.iter().all(|it| !it.has_condition(ConditionCode::ConfigInvalid))).await;
+        operator.push("blog", "two", "", 0);
         for app in ["blog", "shop"] {
             workspace.run(&format!("status {app} --wait 1m"));
             assert_eq!(workspace.read(&format!("{app}.live/page")), "two");

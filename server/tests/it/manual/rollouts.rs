@@ -70,6 +70,27 @@ mod slow {
         assert_eq!(machine.run(&hold), "web-3: held: debugging a leak\nweb-3: not held; it catches up in its turn\n");
     }
 
+    #[tokio::test(flavor = "multi_thread")]
+    async fn nginx_recipe_passes_over_a_machine_whose_service_has_crashed() {
+        let [balancer, working, crashed, app, nobody] = free_ports();
+        let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
+        let recipe = |number| page.split("```nginx\n").nth(number).unwrap().split("```").next().unwrap();
+        let machine =
+            |port, app| format!("server {{ listen 127.0.0.1:{port}; {} }}", replace_ports(recipe(1), &[(8080, app)]));
+        let front = recipe(2)
+            .replace("10.0.0.11:8081", &format!("127.0.0.1:{working}"))
+            .replace("10.0.0.12:8081", &format!("127.0.0.1:{crashed}"))
+            .replace("0.0.0.0:8088", &format!("127.0.0.1:{balancer}"));
+        let service = format!("server {{ listen 127.0.0.1:{app}; return 200; }}");
+        let servers = [service, machine(working, app), machine(crashed, nobody), front];
+        let _nginx = Nginx::start(&servers.concat(), balancer).await;
+
+        for _ in 0..10 {
+            let response = reqwest::Client::new().post(format!("http://127.0.0.1:{balancer}")).body("order").send();
+            assert_eq!(response.await.unwrap().status(), 200);
+        }
+    }
+
     /// Uses nginx as the service and its proxy, and a real Prometheus.
     #[tokio::test(flavor = "multi_thread")]
     async fn recipes_drain_approve_query_explain_and_migrate() {

@@ -151,6 +151,23 @@ mod slow {
     }
 
     #[test]
+    fn moved_files_behind_a_new_one_are_patched() {
+        let fleet = Fleet::open(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        for number in 0..300 {
+            workspace.write(&format!("app/old/{number}"), random_bytes(number, 40_000));
+        }
+        workspace.run("push app");
+
+        fs::rename(workspace.path("app/old"), workspace.path("app/new")).unwrap();
+        workspace.write("app/large", random_bytes(300, 5 * MIB));
+        let counting = Proxy::start(fleet.port);
+        workspace.run(&format!("push app --url http://127.0.0.1:{}", counting.port));
+        println!("uploaded {} bytes", counting.request_bytes());
+        assert!(counting.request_bytes() < 7 * MIB as u64, "{}", counting.request_bytes());
+    }
+
+    #[test]
     fn patches_resume_behind_new_content() {
         let fleet = Fleet::open(0, &[]);
         push(&fleet, &[random_bytes(2, 3 * MIB), stamped(1, 16 * MIB)].concat());

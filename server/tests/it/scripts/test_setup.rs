@@ -173,6 +173,13 @@ mod slow {
         assert!(skipped.status == Some(0) && !skipped.stdout.contains("PASS"), "{skipped:?}");
         assert!(skipped.stdout.contains("because they need a tape drive:\n    lacks\n"), "{skipped:?}");
         assert!(skipped.stdout.ends_with("make test-skipped\n\ntests: 1 passed, 0 failed, 1 skipped\n"), "{skipped:?}");
+        let log = fs::read_to_string(home.path("target/tests.log")).unwrap();
+        assert!(log.lines().any(|line| line.contains("SKIP") && line.ends_with(" lacks")), "{log}");
+
+        for filters in ["passes pases", "pases"] {
+            let misspelt = run(&format!("scripts/test-run.sh {filters}"));
+            assert!(misspelt.status != Some(0) && misspelt.stderr.contains("contains 'pases'"), "{misspelt:?}");
+        }
 
         run("scripts/test-run.sh passes");
         assert_eq!(fs::read_to_string(home.path("target/skipped-tests.txt")).unwrap(), "a tape drive\tlacks\n");

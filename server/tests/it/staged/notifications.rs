@@ -201,7 +201,7 @@ mod slow {
         assert_eq!(url, format!("{}/ui/#releases/alice/site", fleet.url));
         let browser = Browser::open(&url).await;
         browser.wait_for_text("release-errors", "connection refused").await;
-        browser.wait_until("return document.title == '1 name needs attention · alice/site · Grapevine'").await;
+        browser.wait_until("return document.title == 'alice/site needs attention · alice/site · Grapevine'").await;
 
         // An item begins a line if it lies below all before it.
         let lines = "let bottom = -Infinity, lines = 0;
@@ -222,7 +222,7 @@ mod slow {
             assert_eq!(browser.eval(lines).await, Ok(json!(expected)), "{width} pixels wide");
         }
         browser.click("[data-testid='problems-link']").await;
-        browser.wait_for_text("problem", "Aborted; back on v1 · web-1 failed: health").await;
+        browser.wait_for_text("problem", "web-1 failed: health").await;
         browser.wait_for_count("[data-testid='problem']", 1).await;
         check_appearance(&browser, "problems").await;
         receiver.expect(&[Aborted]).await;

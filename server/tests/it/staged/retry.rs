@@ -76,12 +76,12 @@ mod slow {
         browser.click_button("Retry…").await;
         browser.wait_for_text("confirmation", "aborted candidate of alice/site").await;
         browser.click_button("Retry the rollout").await;
-        browser.wait_for_text("release-status", "Paused at stage 2 of 3").await;
+        browser.wait_for_text("operation", "paused in stage 2 of 3").await;
         browser.wait_for_text("release-change", "faster").await;
         assert_eq!(retry().await, StatusCode::CONFLICT);
         web.wait_for_pages(&["good 2", "good"]).await;
         browser.click_button("Resume").await;
         web.wait_for_pages(&["good 2"; 2]).await;
-        browser.wait_for_text("release-status", "Live on 2 of 2").await;
+        browser.wait_for_text("operation", ": finished").await;
     }
 }

@@ -90,7 +90,7 @@ mod slow {
         web.wait_for_waiting(&fleet, 2).await;
         linger().await;
         assert_eq!(web.count_pages("new"), 1);
-        assert!(web.workspace.expect(1, "status site").stdout.contains("waiting for its turn"));
+        assert!(web.workspace.expect(1, "status site").stdout.contains("waiting for web-"));
 
         web.workspace.run("rollback site --to 4 --now");
         web.wait_for_pages(&["new"; 3]).await;
@@ -144,10 +144,16 @@ mod slow {
         web.take_reloads();
         web.workspace.write("migrated", "");
         let report = web.workspace.expect(1, "rollback site --wait 1m").stdout;
-        assert!(report.contains("1 failed, 2 pending") && report.contains("run `grapevine rollback site`"), "{report}");
+        assert!(
+            report.contains("1 failed, 2 waiting") && report.contains("run `grapevine rollback site --from 3`"),
+            "{report}"
+        );
         assert_eq!(web.take_reloads().len(), 2, "one machine tries the version, and reverts");
         let elsewhere = Terminal(&web.workspace).run(1, &format!("grapevine status site --url {}", fleet.url));
-        assert_eq!(hint(&elsewhere, "rollback"), format!("grapevine rollback site --user alice --url {}", fleet.url));
+        assert_eq!(
+            hint(&elsewhere, "rollback"),
+            format!("grapevine rollback site --from 3 --user alice --url {}", fleet.url)
+        );
         assert!(hint(&elsewhere, "machines hold").ends_with(&fleet.url), "{elsewhere}");
 
         fleet.server.kill();

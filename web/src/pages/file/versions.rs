@@ -84,5 +84,5 @@ fn confirmation(details: FileDetails, id: String, to: u64, pending: RwSignal<Opt
         focus::when_lost(move || focus::by_id(&if is_confirmed { TITLE_ID.to_owned() } else { button_id(to) }));
     };
     request_animation_frame(|| focus::by_id(rollback::CANCEL_ID).iter().for_each(focus::focus));
-    rollback::confirmation(details.session, (details.session.user.get_untracked(), id), to, close)
+    rollback::confirmation(details.session, (details.session.user.get_untracked(), id), Some(to), close)
 }

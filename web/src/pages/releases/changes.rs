@@ -71,7 +71,7 @@ pub(super) fn section(page: NamePage) -> AnyView {
     };
     let confirmation = move |(_, to)| {
         let close = move |_| show(page, Comparison::Newest);
-        rollback::confirmation(page.session, (page.acting_user(), page.id.get_value()), to, close)
+        rollback::confirmation(page.session, (page.acting_user(), page.id.get_value()), Some(to), close)
     };
     view! {
         <section class="release-changes" aria-labelledby=TITLE_ID>

@@ -63,7 +63,7 @@ pub(crate) fn panel(session: Session) -> AnyView {
     };
     let summary = |release: &ReleaseOut| {
         let lines = map::lines(release).into_iter().map(|line| view! { <li>{line}</li> });
-        view! { {views::releases::status(release, false)}<ul class="muted" tabindex="0" aria-label="Machines by zone" data-testid="map-machines">{lines.collect::<Vec<_>>()}</ul> }
+        view! { {views::releases::status(release)}<ul class="muted" tabindex="0" aria-label="Machines by zone" data-testid="map-machines">{lines.collect::<Vec<_>>()}</ul> }
     };
     view! {
         <section class="on-map" aria-label="What the machines run" data-testid="map-release" hidden=flag(move || !is_on_map.get())>

@@ -4,31 +4,17 @@ use dashboard::model::headline::Headline;
 use dashboard::problems::{self, Problem, Repair};
 use dashboard::releases::Tone;
 use leptos::prelude::*;
-use shared::wire::condition::Condition;
 
 use crate::components::list_controls::{PAGE_ROWS, show_more};
 use crate::components::reactive::{click, flag, keyed, memo, part};
 use crate::components::row_order::RowOrder;
 use crate::findings::Findings;
-use crate::refetch::refetch_on_fleet_change;
 use crate::session::{self, Session};
 use crate::{rest, server_url, tasks};
 
 pub(super) fn page(session: Session, findings: Findings) -> AnyView {
-    let machines = RwSignal::new(Vec::new());
-    let have_conditions = move || {
-        session.model.with(|model| Some(model.overview()?.conditions.contains_key(&Condition::MachinesUnhealthy)))
-    };
-    refetch_on_fleet_change(session, have_conditions, move |have_conditions| async move {
-        if !have_conditions {
-            machines.set(Vec::new());
-        } else if let Ok(fetched) = rest::fleet::roster().await {
-            machines.set(fetched);
-        }
-    });
     let all = memo(move || {
-        findings
-            .read(&machines.read(), |fetched| problems::list(&session.model.read(), fetched, session::utc_offset_min()))
+        findings.read(|fetched| problems::list(&session.model.read(), fetched, session::utc_offset_min()))
     });
     let limit = RwSignal::new(PAGE_ROWS);
     let order = RowOrder::of(".problems");

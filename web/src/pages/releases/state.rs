@@ -46,7 +46,10 @@ impl NamePage {
             requests: RwSignal::new(0),
         };
         let input = move || (!document().hidden()).then(|| page.requests.get());
-        refetch(session, input, move || page.release.has_error() || page.history.has_error(), move |_| page.fetch());
+        // How long a machine has been absent changes without an event.
+        let has_trouble = move || page.release.map(|release| release.facts.has_trouble()) == Some(true);
+        let needs_polling = move || page.release.has_error() || page.history.has_error() || has_trouble();
+        refetch(session, input, needs_polling, move |_| page.fetch());
         page
     }
 

@@ -83,8 +83,17 @@ struct Form {
 impl Form {
     fn new(state: &AppState, headers: &HeaderMap, body: Body, digests: Digests) -> Result<Self, ApiError> {
         let content_type = single(headers, &header::CONTENT_TYPE)?.and_then(|value| value.to_str().ok());
-        let boundary = multer::parse_boundary(content_type.unwrap_or_default())
-            .map_err(|_other| ApiError::UnsupportedMediaType("send the file as multipart/form-data".to_owned()))?;
+        let boundary = multer::parse_boundary(content_type.unwrap_or_default()).ok().filter(|it| !it.is_empty());
+        let boundary = boundary.ok_or_else(|| {
+            let is_form =
+                content_type.is_some_and(|it| it.trim().to_ascii_lowercase().starts_with("multipart/form-data"));
+            let reason = if is_form {
+                "the Content-Type has no valid boundary; do not set that header, so that your HTTP client sets it"
+            } else {
+                "send the file as multipart/form-data"
+            };
+            ApiError::UnsupportedMediaType(reason.to_owned())
+        })?;
         let allowance = Arc::new(AtomicU64::new(MAX_OVERHEAD_BYTES));
         let body = SharedBody(Arc::new(Mutex::new(BodyState {
             body: body.into_data_stream(),

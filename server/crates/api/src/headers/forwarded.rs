@@ -36,6 +36,10 @@ impl Proxies {
         self.user_header.is_some()
     }
 
+    pub(crate) fn user_header(&self) -> Option<&HeaderName> {
+        self.user_header.as_ref()
+    }
+
     fn trusts(&self, from: IpAddr) -> bool {
         self.trusted.iter().any(|net| net.contains(&from.to_canonical()))
     }

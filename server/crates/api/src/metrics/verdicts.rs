@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use grapevine_base::names::{QualifiedName, name_key};
 use grapevine_control::wire::verdict::VerdictState;
-use grapevine_fleet::{Listed, ServicePart};
+use grapevine_fleet::{Listed, ServiceDetail, ServicePart};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::status::FileScope;
 use tokio::sync::Mutex;
@@ -91,7 +91,8 @@ impl Tally {
             let part =
                 |name: QualifiedName| ServicePart { release: deployed.remove(&name.key()), name, is_visible: false };
             let parts: Vec<_> = names.into_iter().map(part).collect();
-            *tally.services.entry(fleet.service(&service, &parts).verdict.state).or_default() += 1;
+            let status = fleet.service(&service, &parts, ServiceDetail::Summary);
+            *tally.services.entry(status.verdict.state).or_default() += 1;
             // A name can belong to several services.
             deployed.extend(parts.into_iter().filter_map(|part| Some((part.name.key(), part.release?))));
             yield_now().await;

@@ -1,7 +1,7 @@
 //! Protects against DNS rebinding and cross-site requests.
 //!
 //! A loopback server accepts only known `Host` names. Mutating requests and WebSocket handshakes must not come from a
-//! foreign `Origin`.
+//! foreign `Origin`, unless that is allowed. Such a request loses the credentials that a browser adds by itself.
 
 use std::net::IpAddr;
 
@@ -20,8 +20,8 @@ const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
 
 /// Middleware that responds with 403 to a foreign `Host` or `Origin`, and with 400 to an ambiguous one.
-pub async fn check(State(config): State<HttpConfig>, request: Request, next: Next) -> Response<Body> {
-    let mut response = match validate(&config, &request) {
+pub async fn check(State(config): State<HttpConfig>, mut request: Request, next: Next) -> Response<Body> {
+    let mut response = match admit(&config, &mut request) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };
@@ -31,7 +31,7 @@ pub async fn check(State(config): State<HttpConfig>, request: Request, next: Nex
     response
 }
 
-fn validate(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
+fn admit(config: &HttpConfig, request: &mut Request) -> Result<(), ApiError> {
     let Some(host) = host(request)? else {
         return if is_health_check(request) {
             Ok(())
@@ -42,6 +42,20 @@ fn validate(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
     if config.local_only && !is_local(&host) && !is_allowed(config, &host, &[HTTP_PORT, HTTPS_PORT]) {
         return Err(ApiError::ForeignCaller(format!("host {host} is not allowed; see serve --allowed-host")));
     }
+
+    // A form needs no preflight, and a page on a sibling host can send one with the user's cookies. A proxy would then vouch too.
+    let is_guest = |origin: &HeaderValue| {
+        let is_own =
+            origin.to_str().is_ok_and(|it| it.split_once("://").is_some_and(|(_, authority)| host == authority));
+        config.allowed_origins.iter().any(|it| it.is(origin)) && !is_own
+    };
+    if request.headers().get(header::ORIGIN).is_some_and(is_guest) {
+        for name in [&header::COOKIE].into_iter().chain(config.proxies.user_header()) {
+            request.headers_mut().remove(name);
+        }
+        return Ok(());
+    }
+
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if is_safe && request.uri().path() != "/ws" {
         return Ok(());
@@ -49,9 +63,10 @@ fn validate(config: &HttpConfig, request: &Request) -> Result<(), ApiError> {
     match single(request.headers(), &header::ORIGIN)? {
         None => Ok(()),
         Some(origin) if is_trusted_origin(config, origin, &host) => Ok(()),
-        Some(origin) => {
-            Err(ApiError::ForeignCaller(format!("origin {origin:?} is not allowed; see serve --allowed-host")))
-        }
+        Some(origin) => Err(ApiError::ForeignCaller(format!(
+            "origin {origin:?} is not allowed; for another site's page, see serve --allowed-origin, and for the name of a \
+             proxy, serve --allowed-host"
+        ))),
     }
 }
 

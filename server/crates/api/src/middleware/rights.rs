@@ -6,6 +6,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::service_status::ServiceGroup;
 use grapevine_storage::accounts::SignedIn;
 use shared::wire::accounts::UserRole;
 
@@ -28,6 +29,12 @@ impl Rights {
     /// Removes the members of its set that the caller may not see.
     pub(crate) fn redact(&self, note: &mut Note) {
         note.with.retain(|other| other.name.parse().is_ok_and(|name| self.may_see(&name)));
+    }
+
+    pub(crate) fn redact_groups(&self, groups: &mut [ServiceGroup]) {
+        for group in groups {
+            group.names.retain(|name| name.parse().is_ok_and(|name| self.may_see(&name)));
+        }
     }
 
     /// The route's permission has already excluded the roles that publish nothing.

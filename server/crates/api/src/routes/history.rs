@@ -1,34 +1,26 @@
-//! Routes for a file's metadata, propagation trace, version history and rollback.
-
-use std::convert::identity;
+//! Routes for a file's metadata, propagation trace and version history.
 
 use axum::Json;
 use axum::body::Body;
 use axum::extract::{Extension, State};
-use axum::http::{HeaderMap, Response};
+use axum::http::Response;
 use axum::response::IntoResponse;
 use grapevine_control::trace::text::render_delivery;
 use grapevine_control::wire::deploy_status::VersionOut;
-use grapevine_control::wire::publication::PublishOut;
-use grapevine_control::wire::releases::{Note, Origin};
-use grapevine_storage::store::commit::{Content, Request, Staging, Target};
 use serde::Deserialize;
 use shared::ids::Version;
-use shared::wire::names::RollbackIn;
 use shared::wire::rest::FileOut;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
-use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
-use crate::headers::{pagination, preconditions};
-use crate::middleware::auth::{Caller, Publisher, StatusScope};
+use crate::headers::pagination;
+use crate::middleware::auth::{Caller, StatusScope};
 use crate::middleware::cache::Describes;
 use crate::middleware::rights::Rights;
-use crate::routes::files::{describe_latest, respond};
-use crate::routes::policies::{SeenQuery, UndoQuery};
-use crate::routes::{sets, versions};
-use crate::{AppState, file_id, probe, publishing};
+use crate::routes::files::describe_latest;
+use crate::routes::versions;
+use crate::{AppState, file_id, probe};
 
 /// Query parameters for listing versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -39,14 +31,6 @@ pub struct HistoryQuery {
     limit: Option<u32>,
     /// Return only versions older than this one.
     before: Option<u64>,
-}
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct SetQuery {
-    /// Leave the other names of a set as they are.
-    #[serde(default)]
-    alone: bool,
 }
 
 /// Get a file's metadata
@@ -130,60 +114,4 @@ pub(crate) async fn history(
         aborted.iter_mut().map(|it| &mut it.note).chain([note]).for_each(|note| rights.redact(note));
     }
     Ok((link, Json(versions)).into_response())
-}
-
-/// Roll back to an earlier version
-///
-/// Publishes the content of a retained version as a new version. Creates none if the latest version has that content,
-/// so the request is safe to repeat. It ends an open staged rollout. Under a policy, the machines take turns.
-///
-/// If that undoes a set, its other names return to their versions before it, in the same transaction.
-#[utoipa::path(post, path = "/files/{id}/rollback", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "File ID"),
-        ("if-match" = Option<String>, Header, description = "The expected `ETag` of the latest version"),
-        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), UndoQuery, SeenQuery, SetQuery),
-    request_body = RollbackIn,
-    responses(
-        (status = 200, description = "Version added, or content unchanged", body = PublishOut,
-            headers(("etag" = String, description = "The latest version in quotes"))),
-        (status = 403, description = "Only the owner may roll back"),
-        (status = 404, description = "The file or version does not exist, or you do not have access"),
-        (status = 409, description = "The version's content was pruned, another name of its set has changed since, or the idempotency key is in use"),
-        (status = 410, description = "The file that this idempotency key changed has been deleted"),
-        (status = 412, description = "Version mismatch; `ETag` holds the current version"),
-        (status = 422, description = "The version is missing or invalid, or a field is unknown"),
-        (status = 500, description = "The version's content is missing or corrupt on the server's disk"),
-        (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
-        (status = 507, description = "The disk is full"),
-    ))]
-#[expect(clippy::too_many_arguments, reason = "extractors")]
-pub(crate) async fn rollback(
-    State(state): State<AppState>,
-    Caller(user): Caller,
-    publisher: Publisher,
-    rights: Rights,
-    Path(id): Path<String>,
-    Query(UndoQuery { now }): Query<UndoQuery>,
-    Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
-    Query(SetQuery { alone }): Query<SetQuery>,
-    headers: HeaderMap,
-    body: Result<JsonBody<RollbackIn>, ApiError>,
-) -> Result<Response<Body>, ApiError> {
-    let id = file_id(&id)?;
-    rights.token.forbid("bypass the turns", now)?;
-    let staging = if now { Staging::Bypass } else { Staging::Paced };
-    let version = Version::try_from(body?.0.version)?;
-    let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..publisher.note(None)? };
-    let precondition = preconditions::optional(&headers);
-    let request =
-        Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
-    publishing::run(state, request, headers, async move |state, request, _headers| {
-        publishing::wait_for_machines(&state).await;
-        if !alone && let Some(response) = sets::roll_back(&state, &rights, &request, id, version).await? {
-            return Ok(response);
-        }
-        let committed = publishing::commit(&state, request, Content::Version(version)).await?;
-        Ok(respond(&state, committed, &[], identity))
-    })
-    .await
 }

@@ -64,19 +64,22 @@ fn add_common_responses(path: &str, is_write: bool, operation: &mut Operation) {
     let has_body = operation.request_body.is_some();
     let is_query = |it: &RefOr<Parameter>| matches!(it, RefOr::T(it) if it.parameter_in == ParameterIn::Query);
     let has_query = operation.parameters.iter().flatten().any(is_query);
+    let is_public = path == "/health" || path.starts_with("/install/");
     let names_file = path.starts_with("/files/{id}") || path.starts_with("/shares/{id}");
     let has_json = |it: &RefOr<Response>| matches!(it, RefOr::T(it) if it.content.contains_key("application/json"));
     let is_tagged =
         !is_write && cache::tags_json(path) && operation.responses.responses.get("200").is_some_and(has_json);
     let responses = [
         (is_tagged, "304", "Not modified (If-None-Match)"),
-        (operation.security.is_some(), "401", "Authentication required"),
-        (is_write, "403", "Cross-origin request rejected"),
+        (true, "400", "The path or a header is malformed"),
+        (!is_public, "401", "Authentication required"),
+        (true, "403", "Your role does not permit this, or the Host or Origin header is not allowed"),
         (names_file, "404", "The file does not exist, or you do not have access"),
         (has_body, "408", "Timed out reading the request body"),
+        (is_tagged, "412", "If-Match does not match the ETag"),
         (has_body, "413", "The body is larger than 64 KiB"),
         (has_body, "415", "The body must be uncompressed application/json"),
-        (has_query, "422", "A parameter is invalid"),
+        (has_query || !is_public, "422", "A parameter or a header is invalid"),
     ];
     for (_, status, description) in responses.into_iter().filter(|(applies, ..)| *applies) {
         operation.responses.responses.entry(status.to_owned()).or_insert_with(|| Response::new(description).into());

@@ -248,8 +248,8 @@ pub(crate) struct SeenQuery {
     params(("id" = String, Path, description = "File ID"), ("action" = inline(Action), Path, description = "What to do"), UndoQuery, SeenQuery),
     responses(
         (status = 200, description = "The rollout", body = StagesOut),
+        (status = 400, description = "The action does not exist"),
         (status = 403, description = "Only the owner may control the rollout"),
-        (status = 404, description = "The file or the action does not exist, or you do not have access"),
         (status = 409, description = "The file has no open rollout"),
         (status = 412, description = "Another rollout has begun since `if_changed_at`"),
         (status = 422, description = "`now` is invalid, or the action is not `abort`"),

@@ -95,12 +95,26 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing { mut verdict, counts, drifted, unstarted, halted, held, old, declared, machines } =
-        state.swarm.fleet().release(&release, listed);
+    let Listing {
+        mut verdict,
+        mut facts,
+        counts,
+        drifted,
+        unstarted,
+        halted,
+        held,
+        old,
+        unhurried,
+        mut groups,
+        declared,
+        machines,
+    } = state.swarm.fleet().release(&release, listed);
     let changed_at = release.changed_at();
     let Release { latest, policy, readers, rollout, mut note, .. } = release;
     rights.redact(&mut note);
+    rights.redact_groups(&mut groups);
     verdict.missing.retain(|name| name.parse().is_ok_and(|name| rights.may_see(&name)));
+    facts.missing.clone_from(&verdict.missing);
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     let effective = policy.as_ref().or(declared.policy.as_ref());
     ReleaseOut {
@@ -109,9 +123,12 @@ fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed)
         filename: latest.name,
         version: latest.version.0,
         verdict,
+        facts,
         changed_at,
         note,
         unpaced: if effective.is_some() { old } else { Vec::new() },
+        unhurried,
+        groups,
         policy: effective.map(|policy| policy.resolved(online.sum())),
         stored_policy: policy,
         services: declared.names,

@@ -9,7 +9,7 @@ use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::service_status::ServiceStatus;
-use grapevine_fleet::ServicePart;
+use grapevine_fleet::{ServiceDetail, ServicePart};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::status::FileScope;
 use serde::Deserialize;
@@ -32,9 +32,17 @@ pub(crate) struct ServicesQuery {
     after: Option<String>,
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RestartQuery {
+    /// Restart all machines at once, instead of in turns under the policy.
+    #[serde(default)]
+    now: bool,
+}
+
 /// List services
 ///
-/// Returns each declared service that has one of your names, with its verdict, sorted by name. Admins and viewers see all.
+/// Returns each declared service that has one of your names, with its health, releases and operation, sorted by name. Admins and viewers see all.
 /// The `Link` header points to the next page.
 #[utoipa::path(get, path = "/services", tag = "services", security((), ("user" = [])), params(ServicesQuery),
     responses(
@@ -54,14 +62,14 @@ pub(crate) async fn list(
 
     let mut services = Vec::new();
     for (service, names) in page {
-        services.push(ServiceStatus { machines: Vec::new(), ..describe(&state, &rights, &service, names).await? });
+        services.push(describe(&state, &rights, &service, names, ServiceDetail::Summary).await?);
     }
     Ok((link, Json(services)).into_response())
 }
 
 /// Get a service
 ///
-/// Returns its verdict, and each machine's versions, health and reason to wait.
+/// Returns the health, releases and activity of each machine, and their summary.
 #[utoipa::path(get, path = "/services/{name}", tag = "services", security((), ("user" = [])),
     params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table")),
     responses(
@@ -75,18 +83,19 @@ pub(crate) async fn get(
 ) -> Result<Json<ServiceStatus>, ApiError> {
     let names = names_of(&state, &rights, &service)?;
     state.swarm.fleet().read_orders(&state.store).await?;
-    Ok(Json(describe(&state, &rights, &service, names).await?))
+    Ok(Json(describe_with_groups(&state, &rights, &service, names).await?))
 }
 
 /// Restart a service
 ///
 /// Its machines drain, reload and return in turns, and the first failure halts the others. Machines that are offline, held
-/// or drained restart when they return. Each request orders another restart.
+/// or drained restart when they return. Each request orders another restart, except that `now` hurries an
+/// unfinished one.
 #[utoipa::path(post, path = "/services/{name}/restart", tag = "services", security((), ("user" = [])),
-    params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table")),
+    params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table"), RestartQuery),
     responses(
         (status = 202, description = "The restart has been ordered; `restart` shows each machine's progress", body = ServiceStatus),
-        (status = 403, description = "You may publish none of its names"),
+        (status = 403, description = "One of its machines has no name that you may publish, or the token does not allow `now`"),
         (status = 404, description = "No machine declares the service, or it has none of your names"),
         (status = 409, description = "The service has no policy or no `reload`, or one of its peers is too old"),
     ))]
@@ -94,20 +103,28 @@ pub(crate) async fn restart(
     State(state): State<AppState>,
     rights: Rights,
     Path(service): Path<String>,
+    Query(RestartQuery { now }): Query<RestartQuery>,
 ) -> Result<(StatusCode, Json<ServiceStatus>), ApiError> {
     publishing::wait_for_machines(&state).await;
     let names = names_of(&state, &rights, &service)?;
-    if !names.iter().any(|name| rights.may_publish(name)) {
-        return Err(ApiError::Rejected(
-            StatusCode::FORBIDDEN,
-            "you may publish none of the service's names".to_owned(),
-        ));
+    rights.token.forbid("bypass the turns", now)?;
+    // Staging and production may call their services the same.
+    let groups = state.swarm.fleet().service_groups(&service);
+    let may_publish = |name: &String| name.parse().is_ok_and(|name| rights.may_publish(&name));
+    let allowed = groups.iter().filter(|group| group.names.iter().any(may_publish)).count();
+    if allowed < groups.len() {
+        let reason = if allowed == 0 {
+            "you may publish none of the service's names"
+        } else {
+            "some machines of this service deploy only names that you may not publish; give each environment's service its own name"
+        };
+        return Err(ApiError::Rejected(StatusCode::FORBIDDEN, reason.to_owned()));
     }
 
     let tasks = state.tasks.clone();
     let order = async move {
-        state.swarm.fleet().restart(&state.store, &service).await?;
-        Ok((StatusCode::ACCEPTED, Json(describe(&state, &rights, &service, names).await?)))
+        state.swarm.fleet().restart(&state.store, &service, now).await?;
+        Ok((StatusCode::ACCEPTED, Json(describe_with_groups(&state, &rights, &service, names).await?)))
     };
     tasks.spawn(order).await?
 }
@@ -125,6 +142,7 @@ async fn describe(
     rights: &Rights,
     service: &str,
     names: BTreeSet<QualifiedName>,
+    detail: ServiceDetail,
 ) -> Result<ServiceStatus, StoreError> {
     let mut parts = Vec::new();
     for name in names {
@@ -135,5 +153,16 @@ async fn describe(
         };
         parts.push(ServicePart { is_visible: rights.may_see(&name), name, release });
     }
-    Ok(state.swarm.fleet().service(service, &parts))
+    Ok(state.swarm.fleet().service(service, &parts, detail))
+}
+
+async fn describe_with_groups(
+    state: &AppState,
+    rights: &Rights,
+    service: &str,
+    names: BTreeSet<QualifiedName>,
+) -> Result<ServiceStatus, StoreError> {
+    let mut groups = state.swarm.fleet().differing_groups(service);
+    rights.redact_groups(&mut groups);
+    Ok(ServiceStatus { groups, ..describe(state, rights, service, names, ServiceDetail::Machines).await? })
 }

@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, Response, StatusCode};
 use grapevine_base::clock;
 use grapevine_base::hint::Hint;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::gate::Ledger;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollout::Rollout;
@@ -42,6 +43,7 @@ use crate::{AppState, publishing};
         (status = 409, description = "A name has no version or no upload, none has a policy, they are not in one service, or a peer is too old"),
         (status = 412, description = "An `if_version` does not hold"),
         (status = 422, description = "A field is invalid or unknown, or a name is repeated"),
+        (status = 424, description = "A simultaneous push has replaced some of the uploads; repeat them"),
     ))]
 pub(crate) async fn publish(
     State(state): State<AppState>,
@@ -162,39 +164,111 @@ pub(super) async fn roll_back(
         Ok(_) | Err(StoreError::NotFound) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let Some(first_undone) = target.next().filter(|version| *version <= latest.version) else { return Ok(None) };
-    let notes = state.store.notes(latest.id.clone(), first_undone..=latest.version).await?;
-    let mut companions: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for Companion { name, version } in notes.into_values().flat_map(|it| it.note.with) {
-        companions.entry(name.parse::<QualifiedName>()?).or_default().push(Version::try_from(version)?);
-    }
-    if companions.is_empty() {
+    let others = returning(state, &latest, target).await?;
+    if others.is_empty() {
         return Ok(None);
     }
 
     let refuse = |problem: String| {
-        let alone = Hint::for_name("rollback", latest.owner.as_str(), &latest.name).options("--to N");
+        let alone = Hint::for_name("rollback", latest.owner.as_str(), &latest.name).flag("to", target);
         ApiError::Conflict(format!(
-            "{problem}; push the earlier contents as a set or, if v{target} works with the other names as they are, run {alone}, \
-             where N is {target}"
+            "{problem}; push the earlier contents as a set or, if v{target} works with the other names as they are, run {alone}"
         ))
     };
     let own_name = QualifiedName { owner: latest.owner.clone(), name: latest.name.parse()? };
     let mut parts = vec![(own.clone(), Content::Version(target))];
-    for (name, versions) in &companions {
-        let request = request_for(name, versions.last().copied(), own, rights)?;
-        let changed = || refuse(format!("{} was published with {name}, which has changed since", latest.name));
-        let version = before_sets(state, name, versions, &own_name).await?.ok_or_else(changed)?;
+    for Returning { name, from, to } in &others {
+        let request = request_for(name, *from, own, rights)?;
+        let version =
+            to.ok_or_else(|| refuse(format!("{} was published with {name}, which has changed since", latest.name)))?;
         let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
         parts.push((Request { note, ..request }, Content::Version(version)));
     }
 
-    let names: Vec<_> = companions.into_keys().chain([own_name]).collect();
+    let names: Vec<_> = others.into_iter().map(|other| other.name).chain([own_name]).collect();
     match state.swarm.fleet().check_set(&state.store, &names).await {
         Ok(machines) => commit(state, parts, machines).await.map(Some),
         Err(OrderError::Store(error)) => Err(error.into()),
         Err(refusal) => Err(refuse(refusal.to_string())),
     }
+}
+
+/// Another member of a set that a rollback undoes.
+pub(super) struct Returning {
+    pub(super) name: QualifiedName,
+    /// Its version in the newest of those sets.
+    from: Option<Version>,
+    /// `None` if it has had another change since.
+    pub(super) to: Option<Version>,
+}
+
+/// Returns the names that go back when `latest` returns to `target`.
+pub(super) async fn returning(
+    state: &AppState,
+    latest: &FileRecord,
+    target: Version,
+) -> Result<Vec<Returning>, ApiError> {
+    let Some(first_undone) = target.next().filter(|version| *version <= latest.version) else { return Ok(Vec::new()) };
+    let notes = state.store.notes(latest.id.clone(), first_undone..=latest.version).await?;
+    let mut companions: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for Companion { name, version } in notes.into_values().flat_map(|it| it.note.with) {
+        companions.entry(name.parse::<QualifiedName>()?).or_default().push(Version::try_from(version)?);
+    }
+
+    let mut others = Vec::new();
+    for (name, versions) in companions {
+        let own = QualifiedName { owner: latest.owner.clone(), name: latest.name.parse()? };
+        let to = before_sets(state, &name, &versions, &own).await?;
+        others.push(Returning { name, from: versions.last().copied(), to });
+    }
+    Ok(others)
+}
+
+/// Returns the versions that were published with `latest`, and are still the latest of their names.
+pub(super) async fn companions(state: &AppState, latest: &FileRecord) -> Result<Vec<FileRecord>, ApiError> {
+    let notes = state.store.notes(latest.id.clone(), latest.version..=latest.version).await?;
+    let mut others = Vec::new();
+    for Companion { name, version } in notes.into_values().flat_map(|it| it.note.with) {
+        match state.store.named(name.parse()?).await {
+            Err(StoreError::NotFound) => {}
+            found => others.extend(Some(found?).filter(|other| other.version.0 == version)),
+        }
+    }
+    Ok(others)
+}
+
+/// Extends `--now` to the other members of the sets of `latest` and of its discarded candidate, as far as the caller may.
+///
+/// A machine changes a set's names only together, so one hurried member would still wait for a turn.
+pub(super) async fn hurry(state: &AppState, rights: &Rights, latest: &FileRecord) -> Result<(), ApiError> {
+    let mut others = BTreeMap::new();
+    let rollout = state.store.staged_rollout(latest.id.clone()).await?;
+    if let Some(rollout) = rollout.filter(|it| it.candidate.base == latest.version && it.is_undone()) {
+        for member in rollout.set.iter().filter(|it| it.file != latest.id) {
+            match state.store.release(FileScope::All, member.file.clone()).await {
+                Err(StoreError::NotFound) => {}
+                found => others.extend([(member.file.clone(), (found?.latest, Some(rollout.candidate.rollout)))]),
+            }
+        }
+    }
+    for other in companions(state, latest).await? {
+        // A later rollout of that name is no part of this change.
+        if !state.store.staged_rollout(other.id.clone()).await?.is_some_and(|it| it.keeps_candidate()) {
+            others.entry(other.id.clone()).or_insert((other, None));
+        }
+    }
+
+    for (file, (other, aborted)) in others {
+        if rights.may_publish(&QualifiedName { owner: other.owner, name: other.name.parse()? }) {
+            let key = file.clone();
+            let change = move |ledger: &mut Ledger, now_ms| {
+                ledger.entry(key.clone()).or_default().turns.set_urgent(true, aborted, now_ms);
+            };
+            state.store.change_ledger([file].into(), change).await?;
+        }
+    }
+    state.swarm.fleet().wake_rollouts();
+    Ok(())
 }
 
 /// Returns the version to which a name goes back from the `versions` that were published with `partner`. Returns `None` if

@@ -20,6 +20,17 @@ pub(crate) async fn page(
     latest: &FileRecord,
     records: &[FileRecord],
 ) -> Result<Vec<VersionOut>, ApiError> {
+    let mut versions = judged(state, latest, records).await?;
+    versions.retain(|version| records.iter().any(|record| record.version.0 == version.file.version));
+    Ok(versions)
+}
+
+/// Describes the newest versions of `latest` and `records`, newest first.
+pub(super) async fn judged(
+    state: &AppState,
+    latest: &FileRecord,
+    records: &[FileRecord],
+) -> Result<Vec<VersionOut>, ApiError> {
     let (newest, recent) = state.store.history(latest.id.clone(), latest.owner.clone(), None, JUDGED).await?;
     let all: BTreeMap<_, _> = recent.iter().chain(records).map(|record| (record.version, record)).collect();
     let first = all.keys().next().copied().unwrap_or(newest);
@@ -40,7 +51,6 @@ pub(crate) async fn page(
     let excused: BTreeMap<_, _> =
         failures.map(|(version, it)| (version.0, fleet.excused(&latest.id, &it.failed))).collect();
     judge(&mut versions, |version| excused.get(&version).copied().unwrap_or(0));
-    versions.retain(|version| records.iter().any(|record| record.version.0 == version.file.version));
     Ok(versions)
 }
 

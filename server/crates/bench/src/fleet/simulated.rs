@@ -9,10 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::identity::Key;
-use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
+use grapevine_base::names::name_key;
+use grapevine_control::wire::deploy_report::{Content, Definition, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::Details;
+use grapevine_control::wire::service::{Membership, Presence};
+use grapevine_control::wire::slot::{NameReport, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_control::wire::trial::{Candidate, Offer, Order, Progress, TrialReport};
+use grapevine_control::wire::vitals::{Check, Vitals};
 use grapevine_fleet::link::{Link, LinkError};
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::Cluster;
@@ -64,6 +68,8 @@ pub(super) struct Machine {
     is_deploying: bool,
     /// The name that a trial adds to the machine's deployments, as one of a fleet configuration can.
     pub(super) added: Option<NameKey>,
+    /// The reports of its services.
+    pub(super) services: Arc<[ToServer]>,
     rng: Rng,
     /// Consecutive failed connections.
     failures: u32,
@@ -97,7 +103,7 @@ impl Machine {
         };
         let mut rng = Rng::from_seed(key.public().first_chunk().copied().map_or(0, u64::from_le_bytes));
         let hello = Hello { cluster: cluster.name().clone(), peer: key.peer(), incarnation: rng.any(), info };
-        Ok(Self { credentials, hello, is_deploying, added: None, rng, failures: 0 })
+        Ok(Self { credentials, hello, is_deploying, added: None, services: Arc::default(), rng, failures: 0 })
     }
 
     pub(super) fn id(&self) -> PeerId {
@@ -118,6 +124,9 @@ impl Machine {
         link.send(&ToServer::Hello(self.hello.clone())).await?;
         if self.is_deploying {
             link.send(&ToServer::Details(Details::default())).await?;
+            for report in self.services.iter() {
+                link.send(report).await?;
+            }
             link.send(&ToServer::Join { canary_for: Vec::new() }).await?;
         }
         let mut pending: Option<(Instant, TrialReport)> = None;
@@ -178,6 +187,39 @@ impl Machine {
         reports.push(record(name, runs, Health::Passed));
         reports
     }
+}
+
+/// Returns what a peer reports that runs each of `files` as a healthy service with the same name.
+pub(super) fn service_reports(files: &[FileOut]) -> io::Result<Vec<ToServer>> {
+    let mut reports = Vec::new();
+    let mut services = Vec::new();
+    for FileOut { id, owner_id, filename, version, .. } in files {
+        let name = name_key(&owner_id.parse().map_err(io::Error::other)?, filename);
+        let version = Version(*version);
+        let runs = Content { file: id.parse().map_err(io::Error::other)?, version, rollout: None };
+        let membership = Membership {
+            group: name,
+            service: Some(filename.clone()),
+            policy: None,
+            presence: Presence::Serving,
+            after: Vec::new(),
+            omitted: Vec::new(),
+            is_drained: false,
+        };
+        reports.push(ToServer::Deployment(DeploymentReport {
+            definitions: vec![Definition::new(&format!("{owner_id}/{filename}"), "/srv/live", "local configuration")],
+            memberships: vec![membership],
+            ..DeploymentReport::new(name, Some(runs), Health::Passed)
+        }));
+
+        let vitals = Vitals { check: Check::Passed, has_check: true, version: Some(version), ..Vitals::default() };
+        let names =
+            vec![NameReport { live: Some(version), restarted: Some(0), vitals: Some(vitals), ..NameReport::new(name) }];
+        services.push(ServiceReport { declared: vec![filename.clone()], names, ..ServiceReport::default() });
+    }
+
+    reports.push(ToServer::Slots(SlotReport { serial: 1, services, unread: Vec::new() }));
+    Ok(reports)
 }
 
 /// Returns the next report about a rollout, and when it is due.

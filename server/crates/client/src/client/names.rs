@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_control::rollout::rollback::Goal;
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::{DiffOut, PromoteIn};
+use grapevine_control::wire::rollback::RollbackPlan;
 use grapevine_control::wire::set::SetIn;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, RANGE};
 use reqwest::{Body, Method, RequestBuilder, Response, StatusCode};
@@ -49,6 +51,15 @@ pub(crate) enum CommitState {
     InProgress,
     /// None has taken effect on a host that remembers IDs. Those up to release 0.3.0 do not.
     Absent,
+}
+
+/// The options of a rollback's request.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Restore<'a> {
+    pub(crate) is_now: bool,
+    /// Whether the other names of a set stay as they are.
+    pub(crate) is_alone: bool,
+    pub(crate) if_changed_at: Option<&'a str>,
 }
 
 impl Client {
@@ -120,14 +131,33 @@ impl Client {
         &self,
         latest: &FileOut,
         version: u64,
-        (is_now, is_alone): (bool, bool),
+        Restore { is_now, is_alone, if_changed_at }: Restore<'_>,
         id: &str,
     ) -> Result<PublishOut, ClientError> {
-        let query = parameter("now", is_now.then_some(true)) + &parameter("alone", is_alone.then_some(true));
+        let query = parameter("now", is_now.then_some(true))
+            + &parameter("alone", is_alone.then_some(true))
+            + &parameter("if_changed_at", if_changed_at);
         let query = query.replacen('&', "?", 1);
         let request = self.request(Method::POST, &format!("/files/{}/rollback{query}", percent_encode(&latest.id)));
         let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
         self.exchange(request, STALL_TIMEOUT).await?.json()
+    }
+
+    /// Returns `None` if the server is too old to plan a rollback.
+    pub(crate) async fn rollback_plan(&self, id: &str, goal: Goal) -> Result<Option<RollbackPlan>, ClientError> {
+        let query = match goal {
+            Goal::Latest => String::new(),
+            Goal::From(version) => format!("?from={version}"),
+            Goal::To(version) => format!("?to={version}"),
+        };
+        match self.fetch(Method::GET, &format!("/files/{}/rollback{query}", percent_encode(id)), STALL_TIMEOUT).await {
+            // An older server refuses an unknown method to a scoped token with 403.
+            Err(ClientError::Rejected { status: StatusCode::METHOD_NOT_ALLOWED | StatusCode::FORBIDDEN, .. }) => {
+                Ok(None)
+            }
+            Err(error) if lacks_route(&error) => Ok(None),
+            response => response?.json().map(Some),
+        }
     }
 
     pub(crate) async fn publish_set(&self, set: &SetIn, id: &str) -> Result<PublishOut, ClientError> {

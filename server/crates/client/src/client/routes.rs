@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::{Stream, TryStreamExt as _};
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_control::wire::turn::HoldIn;
 use jiff::Timestamp;
 use reqwest::Method;
@@ -70,6 +71,10 @@ impl Client {
             conditions: Vec<MachineCondition>,
         }
         Ok(self.fetch(Method::GET, "/ready", REQUEST_TIMEOUT).await?.json::<Ready>()?.conditions)
+    }
+
+    pub(crate) async fn readiness(&self) -> Result<ReadyOut, ClientError> {
+        self.fetch(Method::GET, "/ready", REQUEST_TIMEOUT).await?.json()
     }
 
     pub(crate) async fn newest_deliveries(&self) -> Result<Vec<DeliveryOut>, ClientError> {

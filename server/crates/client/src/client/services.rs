@@ -17,13 +17,15 @@ impl Client {
     }
 
     pub(crate) async fn service(&self, name: &str) -> Result<ServiceStatus, ClientError> {
-        self.fetch(Method::GET, &format!("/services/{}", percent_encode(name)), REQUEST_TIMEOUT).await?.json()
+        let path = format!("/services/{}", percent_encode(name));
+        self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json().map(ServiceStatus::with_facts)
     }
 
     /// Not safe to repeat: machines that have restarted would do so again.
     #[doc(hidden)] // internal
-    pub async fn restart(&self, name: &str) -> Result<ServiceStatus, ClientError> {
-        self.fetch(Method::POST, &format!("/services/{}/restart", percent_encode(name)), STALL_TIMEOUT).await?.json()
+    pub async fn restart(&self, name: &str, is_now: bool) -> Result<ServiceStatus, ClientError> {
+        let path = format!("/services/{}/restart{}", percent_encode(name), if is_now { "?now=true" } else { "" });
+        self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json().map(ServiceStatus::with_facts)
     }
 
     pub(crate) async fn roster_entry(&self, id: PeerId) -> Result<MachineOut, ClientError> {

@@ -28,6 +28,7 @@ const MARGIN_PAGES: usize = 2;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this much new data without a useful patch, only samples are tried.
 const TRIAL_BYTES: u64 = 2 << 20;
+const PAUSE_DIVISOR: u64 = 8;
 const MAX_PAUSE_BYTES: u64 = 256 << 20;
 
 #[derive(Debug)]
@@ -54,8 +55,8 @@ struct Aligned {
     backward: u32,
 }
 
-/// Decides which new data is worth a search. Each pause is as long as the data since the last useful patch, so new
-/// content is searched only a few times, and the patches lost behind it are in proportion to its size.
+/// Decides which new data is worth a search. Samples are an eighth of the data since the last useful patch apart, so
+/// little of a large new file is searched, and the patches lost behind it cost a fraction of its size.
 #[derive(Debug, Default)]
 struct Sampling {
     unpatched_bytes: u64,
@@ -65,10 +66,10 @@ struct Sampling {
 impl Sampling {
     fn is_due(&mut self, new_bytes: u64) -> bool {
         let is_due = self.unpatched_bytes >= self.next_sample_bytes;
-        self.unpatched_bytes += new_bytes;
         if is_due && self.is_failing() {
-            self.next_sample_bytes = self.unpatched_bytes + self.unpatched_bytes.min(MAX_PAUSE_BYTES);
+            self.next_sample_bytes = self.unpatched_bytes + MAX_PAUSE_BYTES.min(self.unpatched_bytes / PAUSE_DIVISOR);
         }
+        self.unpatched_bytes += new_bytes;
         is_due
     }
 
@@ -201,9 +202,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_of_new_content_become_rare() {
+    fn samples_of_new_content_become_rare_but_stay_close_to_its_end() {
         let mut sampling = Sampling::default();
-        let sampled_mib: Vec<_> = (0..1024).filter(|_| sampling.is_due(1 << 20)).collect();
-        assert_eq!(sampled_mib, [0, 1, 2, 6, 14, 30, 62, 126, 254, 510, 767]);
+        let sampled_mib: Vec<u64> = (0..1024).filter(|_| sampling.is_due(1 << 20)).collect();
+        assert!(sampled_mib.len() < 50, "{sampled_mib:?}");
+        assert!(sampled_mib.windows(2).all(|it| it[1] <= it[0] + it[0] / 8 + 1), "{sampled_mib:?}");
     }
 }

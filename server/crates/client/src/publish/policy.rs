@@ -57,12 +57,6 @@ impl Session {
         Ok((owner_id, self.client.control_stages(&id, action).await?))
     }
 
-    /// Returns whether the last push has left `latest` in place, because its rollout is open or aborted.
-    pub(super) async fn has_candidate(&self, latest: &FileOut) -> Result<bool, PublishError> {
-        let stages = self.retry().run(async || self.client.stages(&latest.id).await).await?;
-        Ok(stages.is_some_and(|stages| stages.would_replace(latest.version)))
-    }
-
     /// Returns the name's latest version, if it has one.
     #[doc(hidden)] // internal
     pub async fn file(&self, name: &Name) -> Result<Option<FileOut>, PublishError> {

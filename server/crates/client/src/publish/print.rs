@@ -8,7 +8,7 @@ use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause}
 use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::Note;
-use shared::format::{bytes, printable};
+use shared::format::{bytes, natural, printable};
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
@@ -85,7 +85,7 @@ pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -
     };
     table(
         ["NAME", "VERSION", "KIND", "SIZE", "UPDATED", "DELIVERY", duplicates.heading()],
-        files.iter().map(row),
+        by_name(files.iter().map(row)),
         out,
     )?;
     duplicates.explain(out)
@@ -137,8 +137,15 @@ pub fn all_names(files: &[DeliveryOut], deployed: &Deployed, out: &mut impl Writ
         let summary = deployed.summary(&file.id, Some(file.counts));
         [file.name(), format!("v{}", file.version), bytes(file.size_bytes), summary, duplicates.cell(&file.id)]
     };
-    table(["NAME", "VERSION", "SIZE", "DELIVERY", duplicates.heading()], files.iter().map(row), out)?;
+    table(["NAME", "VERSION", "SIZE", "DELIVERY", duplicates.heading()], by_name(files.iter().map(row)), out)?;
     duplicates.explain(out)
+}
+
+/// Files with one name keep their order.
+fn by_name<const N: usize>(rows: impl Iterator<Item = [String; N]>) -> impl Iterator<Item = [String; N]> {
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_by_cached_key(|row| row.first().map(|name| natural(name)));
+    rows.into_iter()
 }
 
 fn history_row(file: &FileOut) -> [String; 4] {

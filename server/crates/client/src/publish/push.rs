@@ -13,7 +13,7 @@ use grapevine_base::names::Name;
 use grapevine_control::publish_rules::{KeySearch, former_readers_warning, has_stray_spaces, kind_change};
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::DiffOut;
-use grapevine_control::wire::set::{MemberIn, SetIn};
+use grapevine_control::wire::set::{MAX_MEMBERS, MemberIn, SetIn};
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use reqwest::StatusCode;
@@ -132,20 +132,42 @@ impl Session {
             scanned.push((session, prepared));
         }
 
-        for (session, prepared) in &scanned {
-            let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
-            let (member, hash): (MemberIn, _) = session.send(prepared, Purpose::Set, recover).await?;
-            if hash.is_some_and(|it| it.to_string() != member.content_hash) {
-                return Err(PublishError::Corrupted);
+        // Uploads can outlast the time for retries, so this counts attempts. A rival replaces each member at most once.
+        let mut repeats_left = MAX_MEMBERS;
+        loop {
+            set.members.clear();
+            for (session, prepared) in &scanned {
+                set.members.push(session.upload_member(prepared).await?);
             }
-            session.warn_about_readers(prepared, prepared.before.as_ref()).await;
-            set.members.push(MemberIn { if_version: prepared.request.if_version, ..member });
-        }
 
+            match self.commit_set(&set).await {
+                // A simultaneous push has replaced some of the uploads, but not the one that decides between them.
+                Err(PublishError::Client(
+                    error @ ClientError::Rejected { status: StatusCode::FAILED_DEPENDENCY, .. },
+                )) if repeats_left > 0 => {
+                    repeats_left -= 1;
+                    self.retry().back_off(error).await?;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn upload_member(&self, prepared: &Prepared) -> Result<MemberIn, PublishError> {
+        let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
+        let (member, hash): (MemberIn, _) = self.send(prepared, Purpose::Set, recover).await?;
+        if hash.is_some_and(|it| it.to_string() != member.content_hash) {
+            return Err(PublishError::Corrupted);
+        }
+        self.warn_about_readers(prepared, prepared.before.as_ref()).await;
+        Ok(MemberIn { if_version: prepared.request.if_version, ..member })
+    }
+
+    async fn commit_set(&self, set: &SetIn) -> Result<PublishOut, PublishError> {
         let id = new_commit_id()?;
         let mut retry = self.retry();
         loop {
-            match self.client.publish_set(&set, &id).await {
+            match self.client.publish_set(set, &id).await {
                 Ok(published) => return Ok(published),
                 Err(error) if error.kind() == Some("key-at-work") => retry.back_off(error).await?,
                 Err(error) => retry.pause(error).await?,

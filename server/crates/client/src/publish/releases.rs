@@ -39,6 +39,12 @@ impl Session {
         Ok(session.retry().run(async || session.client.versions(&id, usize::MAX).await).await?)
     }
 
+    /// Returns the published names of a service, each as `OWNER/NAME`. It has none if there is no such service.
+    pub async fn names_of_service(&self, service: &str) -> Vec<Name> {
+        let names = self.client.service(service).await.map(|service| service.names).unwrap_or_default();
+        names.into_iter().filter(|it| it.id.is_some()).filter_map(|it| it.name.parse().ok()).collect()
+    }
+
     /// Returns the version that the open staged rollout of a file would publish.
     pub async fn candidate_version(&self, id: &str) -> Option<u64> {
         let stages = self.client.stages(id).await.ok()??;

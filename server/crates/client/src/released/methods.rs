@@ -19,7 +19,15 @@ use crate::publish::pull::Pulled;
 
 impl Client {
     pub async fn roll_back(&self, latest: &FileOut, version: u64) -> Result<PublishOut, ClientError> {
-        Ok(self.restore(latest, version, (false, true), &new_commit_id()?).await?.into())
+        Ok(self
+            .restore(
+                latest,
+                version,
+                crate::client::names::Restore { is_alone: true, ..Default::default() },
+                &new_commit_id()?,
+            )
+            .await?
+            .into())
     }
 
     pub async fn machines(&self) -> Result<Vec<MachineOut>, ClientError> {
@@ -37,7 +45,10 @@ impl Client {
 
 impl Session {
     pub async fn roll_back(&self, name: &Name, to: Option<u64>) -> Result<(PublishOut, u64), PublishError> {
-        self.restore(name, to, false).await.map(|(published, version)| (published.into(), version))
+        use grapevine_control::rollout::rollback::Goal;
+
+        let planned = self.plan_rollback(name, to.map_or(Goal::Latest, Goal::To)).await?;
+        Ok((self.restore(&planned, false).await?.into(), planned.plan.to))
     }
 
     pub async fn history(&self, name: &Name) -> Result<Vec<FileOut>, PublishError> {

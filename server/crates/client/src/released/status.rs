@@ -61,7 +61,7 @@ impl TryFrom<Verdict> for Incomplete {
         match verdict {
             Verdict::NoFiles => Ok(Self::NoFiles),
             Verdict::InProgress => Ok(Self::InProgress),
-            Verdict::Failed | Verdict::RestartFailed | Verdict::StepFailed(_) | Verdict::NotLive(_) => Ok(Self::Failed),
+            Verdict::Failed | Verdict::RestartFailed | Verdict::StepFailed(_) | Verdict::NotLive => Ok(Self::Failed),
             Verdict::TimedOut | Verdict::TooFewMachines { .. } => Ok(Self::TimedOut),
             Verdict::Superseded | Verdict::Countermanded => Ok(Self::Superseded),
             Verdict::Aborted | Verdict::Interrupted => Err(verdict),
@@ -73,7 +73,7 @@ impl Report {
     pub async fn of_file(client: &Client, file: &str, query: RolloutQuery) -> Result<Self, ClientError> {
         let wait = Wait::start(client, terms(query));
         let mut subject = wait.look_up(file, &wait.matches(file).await?, query.version).await?.into();
-        wait.follow(&mut subject, |_line| ()).await?;
+        wait.follow_quietly(&mut subject).await?;
         Ok(Self::File(subject.delivery.into()))
     }
 
@@ -120,7 +120,7 @@ impl Session {
     pub async fn wait(&self, file: &FileOut, query: RolloutQuery, quorum: Quorum) -> Result<RolloutOut, ClientError> {
         let wait = Wait::start(&self.client, Terms { min: Some(quorum), has_published: true, ..terms(query) });
         let mut subject = Subject::published(file, None);
-        wait.follow(&mut subject, |_line| ()).await?;
+        wait.follow_quietly(&mut subject).await?;
         Ok(subject.delivery.into())
     }
 }

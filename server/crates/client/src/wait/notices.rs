@@ -1,4 +1,4 @@
-//! The messages printed during a wait: a rollout's progress, and the machines that are absent.
+//! The warnings during a wait: the machines that are absent, and what holds an update up in the server.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -6,43 +6,55 @@ use std::time::Duration;
 
 use grapevine_base::hint::Hint;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_control::wire::readiness::ReadyOut;
 use shared::format::{counted, printable};
 use shared::ids::PeerId;
+use shared::wire::condition::Condition;
+use shared::wire::event::PartState;
 use shared::wire::fleet::RolloutState;
+use shared::wire::rest::ConditionOut;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// How long a rollout must run without a trial before that is shown. It does so briefly before every stage.
-const LULL: Duration = Duration::from_secs(2);
+use crate::client::Client;
+
+const STOPPAGE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of absent machines that get a line each.
 const MAX_NAMED: usize = 3;
 
-/// Selects the lines of a rollout's progress that are news.
-#[derive(Debug, Default)]
-pub(super) struct StageLines {
-    shown: String,
-    due: Option<Instant>,
+/// Warns once about each fault that keeps updates from leaving the server.
+#[derive(Debug)]
+pub(super) struct Stoppages {
+    due: Instant,
+    reported: BTreeSet<String>,
 }
 
-impl StageLines {
-    /// Shows `line`, which describes `stages`, or returns the time after which to offer it again.
-    pub(super) fn offer(&mut self, line: String, stages: &StagesOut, show: impl Fn(&str)) -> Option<Duration> {
-        let due = self.due.take();
-        if line == self.shown {
-            return None;
+impl Stoppages {
+    pub(super) fn new() -> Self {
+        Self { due: Instant::now() + STOPPAGE_INTERVAL, reported: BTreeSet::new() }
+    }
+
+    /// Asks the server now and then, while an online machine lacks the announcement. Returns the new warnings.
+    pub(super) async fn look(&mut self, client: &Client, delivery: &DeliveryOut) -> Vec<String> {
+        if delivery.counts.pending == 0 || Instant::now() < self.due {
+            return Vec::new();
         }
 
-        let now = Instant::now();
-        let due = due.unwrap_or(now + LULL);
-        if stages.state == StagesState::Running && stages.trying.is_empty() && now < due {
-            self.due = Some(due);
-            return Some(due - now);
-        }
+        self.due = Instant::now() + STOPPAGE_INTERVAL;
+        // The wait itself deals with an unavailable server.
+        let Ok(ReadyOut { broker, bridge, conditions, .. }) = client.readiness().await else { return Vec::new() };
+        let outages =
+            [("broker", Some(broker)), ("bridge", bridge)].into_iter().filter_map(|(part, state)| match state? {
+                PartState::Down { reason } => Some((part.to_owned(), format!("the {part} is down: {reason}"))),
+                _ => None,
+            });
+        let stops_updates = |it: &ConditionOut| {
+            matches!(it.name, Condition::BrokerAlarm | Condition::QueueUnread | Condition::ChangesDeferred)
+        };
+        let conditions = conditions.into_iter().filter(stops_updates).map(|it| (it.name.code().to_owned(), it.detail));
 
-        show(&line);
-        self.shown = line;
-        None
+        let new = outages.chain(conditions).filter(|(kind, _)| self.reported.insert(kind.clone()));
+        new.map(|(_, text)| printable(&text)).collect()
     }
 }
 

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use grapevine_control::wire::facts::{Changing, OperationState};
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::order::DrainState;
 use grapevine_control::wire::service_status::ServiceStatus;
 use tokio::time::{Instant, sleep};
 
 use crate::error::ClientError;
+use crate::wait::board::Frame;
 use crate::wait::verdict::{Verdict, restart_counts};
 use crate::wait::{FAILURE_GRACE, Wait};
-use crate::{machines, services};
+use crate::{facts, machines, services};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -19,7 +21,7 @@ struct Reading {
     is_decided: bool,
     /// Whether the wait is hopeless if this lasts.
     is_failing: bool,
-    line: String,
+    frame: Frame,
 }
 
 impl Wait<'_> {
@@ -50,31 +52,33 @@ impl Wait<'_> {
         }))
     }
 
-    /// Waits until the service is live, also through failures. Passes each change to `show`.
+    /// Waits until the service is live, also through failures.
     ///
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn follow_service(
-        &self,
-        service: ServiceStatus,
-        show: impl Fn(&str),
-    ) -> Result<ServiceStatus, ClientError> {
+    pub async fn follow_service(&self, service: ServiceStatus) -> Result<ServiceStatus, ClientError> {
         let name = service.name.clone();
-        let read = |it: &ServiceStatus| Reading {
-            is_decided: self.terms.verdict_of_service(it).is_ok(),
-            is_failing: false,
-            line: services::headline(it),
+        let read = |it: &ServiceStatus| {
+            let is_open = it.facts.operation.as_ref().is_some_and(|it| it.state != OperationState::Finished);
+            let operation = if is_open { facts::operation(&it.facts).map(|line| format!("; {line}")) } else { None };
+            let line = facts::health(&it.name, &it.facts) + &operation.unwrap_or_default();
+            Reading {
+                is_decided: self.terms.verdict_of_service(it).is_ok(),
+                is_failing: false,
+                frame: Frame {
+                    line,
+                    done: it.verdict.live().into(),
+                    total: it.verdict.total().into(),
+                    changing: changing(it),
+                },
+            }
         };
-        self.watch(service, || self.service(&name), read, show).await
+        self.watch(service, || self.service(&name), read).await
     }
 
     /// # Errors
     /// Fails if a request is rejected, or the server is unavailable when the wait ends.
-    pub async fn follow_restart(
-        &self,
-        service: ServiceStatus,
-        show: impl Fn(&str),
-    ) -> Result<ServiceStatus, ClientError> {
+    pub async fn follow_restart(&self, service: ServiceStatus) -> Result<ServiceStatus, ClientError> {
         let name = service.name.clone();
         let read = |it: &ServiceStatus| {
             let counts = restart_counts(it);
@@ -82,22 +86,22 @@ impl Wait<'_> {
             Reading {
                 is_decided: self.terms.verdict_of_restart(it).is_ok(),
                 is_failing: is_hopeless && counts.fetching == 0,
-                line: services::restart_progress(it),
+                frame: Frame {
+                    line: services::restart_progress(it),
+                    done: counts.done.into(),
+                    total: counts.expected.into(),
+                    changing: changing(it),
+                },
             }
         };
-        self.watch(service, || self.service(&name), read, show).await
+        self.watch(service, || self.service(&name), read).await
     }
 
     /// Drains or undrains the machine that `name` identifies. Returns it, and the result of any wait.
     ///
     /// # Errors
     /// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
-    pub async fn drain(
-        &self,
-        name: &str,
-        is_drained: bool,
-        show: impl Fn(&str),
-    ) -> Result<(MachineOut, Result<(), Verdict>), ClientError> {
+    pub async fn drain(&self, name: &str, is_drained: bool) -> Result<(MachineOut, Result<(), Verdict>), ClientError> {
         let roster = self.retry(|| self.client.roster()).await?;
         let id = machines::find(&roster, name).map_err(ClientError::Unresolved)?.id;
         let ordered = self.retry(|| self.client.set_drain(id, is_drained)).await?;
@@ -107,10 +111,10 @@ impl Wait<'_> {
             Reading {
                 is_decided: matches!(verdict, Ok(()) | Err(Verdict::Countermanded)),
                 is_failing: matches!(verdict, Err(Verdict::StepFailed(_))),
-                line: services::drain_progress(it),
+                frame: Frame { line: services::drain_progress(it), ..Frame::default() },
             }
         };
-        let machine = self.watch(ordered, || self.retry(|| self.client.roster_entry(id)), read, show).await?;
+        let machine = self.watch(ordered, || self.retry(|| self.client.roster_entry(id)), read).await?;
         let verdict = if self.terms.limit.is_some() { judge_drain(&machine, is_drained) } else { Ok(()) };
         Ok((machine, verdict))
     }
@@ -120,12 +124,11 @@ impl Wait<'_> {
         mut subject: T,
         fetch: impl Fn() -> F,
         read: impl Fn(&T) -> Reading,
-        show: impl Fn(&str),
     ) -> Result<T, ClientError> {
-        let mut shown = String::new();
+        let _shown = self.board.open();
         let mut hopeful_at = Instant::now();
         loop {
-            let Reading { is_decided, is_failing, line } = read(&subject);
+            let Reading { is_decided, is_failing, frame } = read(&subject);
             if !is_failing {
                 hopeful_at = Instant::now();
             }
@@ -133,9 +136,7 @@ impl Wait<'_> {
                 return Ok(subject);
             }
 
-            if std::mem::replace(&mut shown, line) != shown {
-                show(&shown);
-            }
+            self.board.show(frame, true);
             self.pause().await;
             subject = fetch().await?;
         }
@@ -144,6 +145,11 @@ impl Wait<'_> {
     pub(crate) async fn pause(&self) {
         sleep(INTERVAL.min(self.remaining())).await;
     }
+}
+
+fn changing(service: &ServiceStatus) -> Vec<Changing> {
+    let machines = service.machines.iter().filter(|machine| machine.facts.activity.is_changing());
+    machines.map(|it| Changing { name: it.name.clone(), activity: it.facts.activity.clone() }).collect()
 }
 
 fn judge_drain(machine: &MachineOut, is_drained: bool) -> Result<(), Verdict> {

@@ -42,8 +42,8 @@ pub enum Verdict {
     StepFailed(&'static str),
     #[error("another order has replaced this one")]
     Countermanded,
-    #[error("the service is not live on every machine: {}", .0.word())]
-    NotLive(VerdictState),
+    #[error("the service is not healthy and up to date on every machine")]
+    NotLive,
     #[error("--min {required} cannot be met with {} expected", counted((*expected).into(), "machine"))]
     TooFewMachines { required: u32, expected: u32 },
     #[error("timed out waiting for the machines")]
@@ -60,7 +60,7 @@ impl Verdict {
             | Self::Failed
             | Self::RestartFailed
             | Self::StepFailed(_)
-            | Self::NotLive(_)
+            | Self::NotLive
             | Self::InProgress => 1,
             Self::TooFewMachines { .. } | Self::TimedOut => 3,
             Self::Superseded | Self::Countermanded => 4,
@@ -109,8 +109,8 @@ impl Terms {
         let is_staged = verdict.count(verdict.state) == 0;
         match verdict.state {
             _ if self.quorum().is_met(&counts) && !is_staged => Ok(()),
-            VerdictState::Failed | VerdictState::Unhealthy => Err(Verdict::NotLive(verdict.state)),
-            state => Err(self.shortfall(&counts).unwrap_or(self.unfinished_service(state))),
+            VerdictState::Failed | VerdictState::Unhealthy => Err(Verdict::NotLive),
+            _ => Err(self.shortfall(&counts).unwrap_or(self.unfinished_service())),
         }
     }
 
@@ -124,8 +124,8 @@ impl Terms {
         }
     }
 
-    pub(crate) fn unfinished_service(self, state: VerdictState) -> Verdict {
-        if self.limit.is_some() { Verdict::TimedOut } else { Verdict::NotLive(state) }
+    pub(crate) fn unfinished_service(self) -> Verdict {
+        if self.limit.is_some() { Verdict::TimedOut } else { Verdict::NotLive }
     }
 
     pub(super) fn quorum(self) -> Quorum {

@@ -16,9 +16,10 @@ use crate::rollout::gate::pool::Pools;
 use crate::rollout::gate::spread::Spreads;
 use crate::rollout::services::Services;
 use crate::wire::rollout::{Rollout, State};
-use crate::wire::slot::{Cause, Change, NameReport, Outage, Proof, Purpose, ServiceReport, SlotReport};
+use crate::wire::slot::{Cause, Change, Maintenance, NameReport, Outage, Proof, Purpose, ServiceReport, SlotReport};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::Turns;
+use crate::wire::urgency::{URGENCY_MS, Urgent};
 use crate::wire::wait::{Wait, WaitReason};
 
 mod drain;
@@ -31,8 +32,6 @@ mod trials;
 
 /// The longest soak of a change that undoes or restarts something.
 pub const UNDO_SOAK_MS: u64 = 10_000;
-/// How long `--now` lasts. Machines that return later take turns again.
-const URGENCY_MS: u64 = 3_600_000;
 
 /// The stored state of every file that has slots, an active rollout or a request.
 pub type Ledger = BTreeMap<FileId, Coordination>;
@@ -58,6 +57,8 @@ pub struct View {
     /// The names of fleet configurations.
     pub configurations: BTreeSet<NameKey>,
     pub services: Services,
+    /// The restarts that `--now` covers.
+    pub urgent_restarts: Vec<Urgent>,
 }
 
 #[derive(Debug, Clone)]
@@ -187,17 +188,21 @@ impl Turns {
 }
 
 impl Coordination {
-    /// Returns whether `--now` covers the change that a name wants. It covers no second attempt.
-    fn is_urgent(&self, name: &NameReport, now_ms: u64) -> bool {
+    /// Returns what `--now` covers, given the file's name.
+    pub fn urgent(&self, name: NameKey, now_ms: u64) -> Vec<Urgent> {
         let Turns { urgent_until_ms, urgent_rollout, .. } = self.turns;
-        let is_covered = |Change { version, cause, .. }| match cause {
-            Cause::Undo(rollout) => urgent_rollout.is_none_or(|aborted| rollout <= aborted),
-            Cause::Version | Cause::Repair => {
-                urgent_rollout.is_none() && self.latest == Some(version) && name.rejected != Some(version)
-            }
-            Cause::Settings | Cause::Restart | Cause::Removal | Cause::Order(_) | Cause::Drain => false,
-        };
-        now_ms < urgent_until_ms && name.wants.is_some_and(is_covered)
+        if now_ms >= urgent_until_ms {
+            return Vec::new();
+        }
+        if let Some(rollout) = urgent_rollout {
+            return vec![Urgent::Abort(name, rollout)];
+        }
+
+        // A push or a rollback also ends every earlier rollout, whose ID is the time at which it began.
+        let ordered_ms = urgent_until_ms.saturating_sub(URGENCY_MS);
+        let ended = self.rollout.as_ref().filter(|it| !it.is_open()).map_or(0, |it| it.candidate.rollout);
+        let version = self.latest.map(|version| Urgent::Version(name, version));
+        version.into_iter().chain([Urgent::Abort(name, ordered_ms.max(ended))]).collect()
     }
 }
 
@@ -247,13 +252,23 @@ impl View {
     fn wait<'a>(&self, reason: WaitReason, machines: impl IntoIterator<Item = &'a PeerId>) -> Arc<Wait> {
         let name = |id: &PeerId| self.machines.get(id).map_or_else(|| id.short(), |seen| seen.name.clone());
         let machines: BTreeSet<_> = machines.into_iter().take(MAX_ITEMS).map(name).collect();
-        Arc::new(Wait { reason, machines: Vec::from_iter(machines) })
+        Arc::new(Wait { reason, machines: Vec::from_iter(machines), complication: None })
     }
 }
 
 impl<'a> Gate<'a> {
     fn stored(&self, name: NameKey) -> Option<&Coordination> {
         self.ledger.get(self.view.files.get(&name)?)
+    }
+
+    /// Returns whether `--now` covers the change that a name wants. It covers no second attempt at a version.
+    fn is_urgent(&self, service: &ServiceReport, name: &NameReport) -> bool {
+        let is_repeat = |change: &Change| {
+            matches!(change.cause, Cause::Version | Cause::Repair) && name.rejected == Some(change.version)
+        };
+        let Some(change) = name.wants.filter(|change| !is_repeat(change)) else { return false };
+        let of_name = self.stored(name.name).map(|it| it.urgent(name.name, self.now_ms)).unwrap_or_default();
+        of_name.iter().chain(&self.view.urgent_restarts).any(|it| it.covers(&service.declared, name.name, change))
     }
 
     fn grant_turns(&mut self) {
@@ -280,9 +295,7 @@ impl<'a> Gate<'a> {
                 .or_else(|wait| self.bypass(seen, service, &asked, &wait).ok_or(wait))
             {
                 Ok(Terms { names, soak_ms }) => {
-                    let is_urgent =
-                        |name: &&NameReport| self.stored(name.name).is_some_and(|it| it.is_urgent(name, self.now_ms));
-                    let soak_ms = if asked.iter().all(is_urgent) { None } else { soak_ms };
+                    let soak_ms = if asked.iter().all(|name| self.is_urgent(service, name)) { None } else { soak_ms };
                     self.give(
                         *id,
                         seen,
@@ -303,8 +316,7 @@ impl<'a> Gate<'a> {
     /// Returns the part of a request that need not wait for anything.
     fn bypass(&self, seen: &Seen, service: &ServiceReport, asked: &[&NameReport], wait: &Wait) -> Option<Terms> {
         let may_bypass = |name: &&&NameReport| {
-            (wait.reason != WaitReason::Halted && self.view.may_fix(seen, name.name))
-                || self.stored(name.name).is_some_and(|it| it.is_urgent(name, self.now_ms))
+            (wait.reason != WaitReason::Halted && self.view.may_fix(seen, name.name)) || self.is_urgent(service, name)
         };
         let names = with_prerequisites(service, asked.iter().filter(may_bypass).map(|it| it.name).collect());
         (!names.is_empty()).then_some(Terms { names, soak_ms: None })
@@ -355,8 +367,11 @@ impl<'a> Gate<'a> {
             let is_first = spread.obstacle.is_some() || is_unhealthy;
             let (unhealthy, ahead) = if is_first { None } else { spread.unhealthy.clone() }.unzip();
             let of_ahead = ahead.and_then(|ahead| self.findings.turns.get(&name.name)?.get(&ahead).cloned());
+            // A service that changes on its way back from an operator's drain is still out, and already counted.
+            let is_out = service.maintenance == Maintenance::Ending && service.slot.is_some();
+            let limit = if is_out { None } else { pool.admit(view, id, seen).err() };
             // The gravest reason has the remedy.
-            obstacle.max(unhealthy).max(of_ahead).max(pool.admit(view, id, seen).err()).map_or(Ok(()), Err)?;
+            obstacle.max(unhealthy).max(of_ahead).max(limit).map_or(Ok(()), Err)?;
 
             // An older peer does not report which change it has made, so only its version can be proven.
             if spread.proof == Proof::None && (seen.keeps_slots || change.cause == Cause::Version) {

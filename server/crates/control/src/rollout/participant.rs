@@ -10,6 +10,7 @@ use crate::wire::set::Tie;
 use crate::wire::slot::{self, Change};
 use crate::wire::trial::{Candidate, Offer, Order, RolloutEnd, RolloutId};
 use crate::wire::turn::{HoldMark, TurnOrder};
+use crate::wire::urgency::{URGENCY_MS, Urgent};
 
 /// How long a service that is starting may go on after its rollout was replaced. It need not then restart twice.
 const REPLACED_GRACE_MS: u64 = 10_000;
@@ -29,6 +30,8 @@ pub struct Orders {
     pub drain: HoldMark,
     /// The restart counters of the declared services.
     pub restarts: Arc<BTreeMap<String, u64>>,
+    /// The latest changes that `--now` covers, each with the time at which a server said so.
+    pub urgent: Arc<Vec<(Urgent, u64)>>,
     /// The greatest version that a server has answered an inquiry about, and its answer.
     pub ties: Option<(Version, Vec<Tie>)>,
     /// The most that any known server can enforce.
@@ -78,6 +81,17 @@ impl Orders {
     pub fn receive_restart(&mut self, service: String, counter: u64) {
         let known = Arc::make_mut(&mut self.restarts).entry(service).or_default();
         *known = counter.max(*known);
+    }
+
+    pub fn receive_urgent(&mut self, urgent: Urgent, now_ms: u64) {
+        if self.urgent(now_ms).all(|known| *known != urgent) {
+            remember(Arc::make_mut(&mut self.urgent), (urgent, now_ms));
+        }
+    }
+
+    /// Returns the changes that `--now` covers at this time.
+    pub fn urgent(&self, now_ms: u64) -> impl Iterator<Item = &Urgent> {
+        self.urgent.iter().filter(move |(_, at_ms)| now_ms < at_ms + URGENCY_MS).map(|(urgent, _)| urgent)
     }
 
     pub fn receive_settled(&mut self, change: Change) {

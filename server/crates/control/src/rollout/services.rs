@@ -133,12 +133,17 @@ impl Services {
             .filter(|it| !is_declared || self.declared.values().all(|s| !s.names.contains(it)));
         parts.extend(tables.map(|other| (other, self.by_name.get(&other).unwrap_or(&unreported))));
 
+        // Suppose that staging and production both call their service `shop`. A quarter of both is more of production than
+        // the stages of a push would change at once.
+        let deploying = self.by_name.get(&name).map_or(usize::MAX, |it| it.serving);
+        let pace_of = |policy: &Policy, extent: &Extent| Pace::of(policy, extent.serving.min(deploying));
+
         let mut paces = Vec::new();
         for (other, extent) in parts {
             let own = if other == name { rollout } else { None };
-            paces.extend(own.or(self.policies.get(&other)).map(|policy| Pace::of(policy, extent.serving)));
+            paces.extend(own.or(self.policies.get(&other)).map(|policy| pace_of(policy, extent)));
             if !self.policies.contains_key(&other) {
-                paces.extend(extent.policies.values().flatten().map(|policy| Pace::of(policy, extent.serving)));
+                paces.extend(extent.policies.values().flatten().map(|policy| pace_of(policy, extent)));
             }
         }
         let pace = paces.into_iter().reduce(Pace::strictest)?;
@@ -156,4 +161,35 @@ pub fn declared_policy(records: &[&DeploymentReport]) -> Option<Policy> {
     let texts: BTreeSet<_> = complete.filter_map(|membership| membership.policy.as_ref()).collect();
     let policies = texts.into_iter().filter_map(|text| parse(text));
     policies.reduce(|one, other| one.strictest(other, records.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::deploy_report::Health;
+    use crate::wire::policy::Limit;
+
+    fn records(name: NameKey) -> BTreeMap<NameKey, DeploymentReport> {
+        let policy = Policy::default().with_limits(Limit::Percent(25), Limit::Machines(0));
+        let membership = Membership {
+            group: name,
+            service: Some("shop".to_owned()),
+            policy: serde_json::to_string(&policy).ok(),
+            presence: Presence::Serving,
+            after: Vec::new(),
+            omitted: Vec::new(),
+            is_drained: false,
+        };
+        let record = DeploymentReport::new(name, None, Health::Passed);
+        [(name, DeploymentReport { memberships: vec![membership], ..record })].into()
+    }
+
+    #[test]
+    fn percentage_leaves_out_the_machines_that_lack_the_name() {
+        let [production, staging] = [0, 1].map(|it| serde_json::from_value(vec![it; 16].into()).unwrap());
+        let machines = [vec![records(production); 4], vec![records(staging); 12]].concat();
+        let services = Services::new(machines.iter().map(|it| (it, true)), BTreeMap::new());
+        let parallel = |name| services.pace(&["shop".to_owned()], name, None).unwrap().parallel;
+        assert_eq!([production, staging].map(parallel), [1, 3]);
+    }
 }

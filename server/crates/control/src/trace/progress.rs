@@ -29,6 +29,8 @@ pub struct Progress {
     stored: u32,
     /// Machines that download no content.
     without_storage: u32,
+    /// Machines that joined after the delivery. The two times leave them out.
+    late: u32,
     last_announced_ms: Option<u64>,
     last_stored_ms: Option<u64>,
 }
@@ -49,7 +51,10 @@ impl Rollout {
         let announced = announcement_times(view).into_iter().map(after).collect::<Vec<_>>();
         let stored = overview.machines().filter(|(peer, _)| view.is_whole_at(peer));
         let stored: Vec<_> = stored.map(|(peer, _)| after(view.copies.get(&peer)?.at_ms)).collect();
-        Some(Self::Counted(Progress::new(overview, counts, &announced, &stored)))
+
+        let late = announcement_times(view).into_iter().flatten().filter(|at_ms| is_late(*at_ms)).count();
+        let late = u32::try_from(late).unwrap_or(u32::MAX);
+        Some(Self::Counted(Progress { late, ..Progress::new(overview, counts, &announced, &stored) }))
     }
 
     #[doc(hidden)] // internal
@@ -92,6 +97,7 @@ impl Progress {
             announced: informed,
             stored: holding,
             without_storage: count(without_storage.count()).min(counts.expected - holding),
+            late: 0,
             last_announced_ms: last(announced, informed).filter(|_| counts.pending == 0),
             last_stored_ms: last(stored, holding).filter(|_| !is_downloading),
         }
@@ -114,7 +120,8 @@ impl Progress {
     }
 
     fn stage(&self, count: u32, last_ms: Option<u64>, noun: &str) -> String {
-        let time = last_ms.map(|ms| format!(", {} after it was stored", format::millis(ms))).unwrap_or_default();
+        let late = if self.late > 0 { format!(", apart from {} that joined later", self.late) } else { String::new() };
+        let time = last_ms.map(|ms| format!(", {} after it was stored{late}", format::millis(ms))).unwrap_or_default();
         match self.counts.expected {
             0 => format!("no {noun}s"),
             expected => format!("{count} of {}{time}", format::counted(expected.into(), noun)),

@@ -81,6 +81,7 @@ mod tests {
                 skipped: None,
                 wait: None,
                 drained: false,
+                facts: None,
             }
         };
         let counts = counts(states);

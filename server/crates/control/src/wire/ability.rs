@@ -16,6 +16,8 @@ pub enum Ability {
     KeepsSlots,
     /// It keeps sets together, and obeys restarts and drains.
     ObeysOrders,
+    /// It shortens a port drain under `--now`.
+    Hurries,
 }
 
 /// A set in which a server ignores the bits that it does not know.
@@ -31,6 +33,7 @@ impl Abilities {
             Ability::UnpacksLargeDirectories,
             Ability::KeepsSlots,
             Ability::ObeysOrders,
+            Ability::Hurries,
         ]
         .into_iter()
         .chain(exports.then_some(Ability::Exports))

@@ -7,9 +7,9 @@ use shared::ids::PeerId;
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 use utoipa::ToSchema;
 
+use crate::wire::facts::{ActivityState, HealthState, MachineFacts};
 use crate::wire::halt::Halt;
 use crate::wire::rollout::StagesOut;
-use crate::wire::verdict::VerdictState;
 use crate::wire::wait::Wait;
 
 /// The status of one file version on every machine.
@@ -102,6 +102,9 @@ pub struct DeliveryMachine {
     /// Whether an operator has drained the name's service there. Omitted if it is `false`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub drained: bool,
+    /// Omitted unless it deploys the name, and is `pending` or `fetching` with the latest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub facts: Option<MachineFacts>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -123,20 +126,41 @@ pub enum SkipCause {
 pub const UNKNOWN_NAME: &str = "deploys a name that has not been published";
 
 impl DeliveryMachine {
-    /// Returns the state that the other views give the machine, if the released `state` has no word for that.
-    fn finer_state(&self) -> Option<VerdictState> {
-        let is_unfinished =
-            matches!(self.state, RolloutState::Pending | RolloutState::Fetching | RolloutState::Offline);
-        let has_stopped = self.state == RolloutState::Offline && self.machine_state == MachineState::Stopped;
-        if self.drained && is_unfinished {
-            Some(VerdictState::Drained)
-        } else {
-            has_stopped.then_some(VerdictState::Stopped)
+    /// Returns the word that the other views have for the machine, if the released `state` is too coarse.
+    fn finer_word(&self) -> Option<&'static str> {
+        match self.state {
+            RolloutState::Pending | RolloutState::Fetching | RolloutState::Offline if self.drained => {
+                Some(HealthState::Drained.word())
+            }
+            RolloutState::Offline if self.machine_state == MachineState::Stopped => Some(HealthState::Stopped.word()),
+            RolloutState::Pending if self.activity() == Some(ActivityState::Downloading) => None,
+            RolloutState::Pending | RolloutState::Fetching => self.facts.as_ref().map(MachineFacts::word),
+            RolloutState::Failed
+            | RolloutState::Offline
+            | RolloutState::Legacy
+            | RolloutState::Done
+            | RolloutState::Skipped => None,
         }
     }
 
+    fn activity(&self) -> Option<ActivityState> {
+        Some(self.facts.as_ref()?.activity.state)
+    }
+
     pub fn word(&self) -> String {
-        self.finer_state().map_or_else(|| self.state.to_string(), |state| state.word().to_owned())
+        self.finer_word().map_or_else(|| self.state.to_string(), str::to_owned)
+    }
+
+    /// Explains [`Self::word`] in one line.
+    pub fn explanation(&self) -> String {
+        let of_facts = |MachineFacts { activity, health, reason, .. }: &MachineFacts| {
+            if activity.state == ActivityState::Waiting {
+                return activity.describe();
+            }
+            activity.detail().or_else(|| if *health == HealthState::NotResponding { reason.clone() } else { None })
+        };
+        let described = if self.drained { None } else { self.facts.as_ref().and_then(of_facts) };
+        described.unwrap_or_else(|| self.detail.clone())
     }
 }
 
@@ -145,7 +169,7 @@ impl DeliveryOut {
     pub fn summary(&self) -> String {
         let mut counts = self.counts;
         let mut finer: BTreeMap<_, u32> = BTreeMap::new();
-        for (machine, state) in self.machines.iter().filter_map(|it| Some((it, it.finer_state()?))) {
+        for (machine, word) in self.machines.iter().filter_map(|it| Some((it, it.finer_word()?))) {
             let coarse = match machine.state {
                 RolloutState::Pending => &mut counts.pending,
                 RolloutState::Fetching => &mut counts.fetching,
@@ -153,10 +177,10 @@ impl DeliveryOut {
                 RolloutState::Failed | RolloutState::Legacy | RolloutState::Done | RolloutState::Skipped => continue,
             };
             *coarse = coarse.saturating_sub(1);
-            *finer.entry(state).or_default() += 1;
+            *finer.entry(word).or_default() += 1;
         }
 
-        finer.iter().fold(counts.to_string(), |text, (state, count)| format!("{text}, {count} {}", state.word()))
+        finer.iter().fold(counts.to_string(), |text, (word, count)| format!("{text}, {count} {word}"))
     }
 
     /// Sets the counts, and the fields that repeat them.

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use crate::wire::service::{Membership, Presence, appended};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{Claim, HoldMark, Need, PolicyRecord};
+use crate::wire::vitals::Check;
 
 /// Maximum length of each text in a [`Definition`], and of a warning.
 pub const MAX_DEFINITION_BYTES: usize = 512;
@@ -95,6 +96,16 @@ pub enum Health {
     ReloadFailed(String),
 }
 
+impl From<&Health> for Check {
+    fn from(health: &Health) -> Self {
+        match health {
+            Health::Passed => Self::Passed,
+            Health::Unknown => Self::Unknown,
+            Health::Unhealthy(_) | Health::ReloadFailed(_) => Self::Failed,
+        }
+    }
+}
+
 impl Health {
     /// Describes a failure in a sentence that already calls the release unhealthy.
     pub fn reason(&self) -> Option<String> {
@@ -141,6 +152,11 @@ impl DeploymentReport {
 
     pub fn has(&self, presence: Presence) -> bool {
         self.memberships.iter().any(|membership| membership.presence == presence)
+    }
+
+    /// Returns whether it is a fleet configuration whose services have yet to apply or revert it.
+    pub fn is_applying(&self) -> bool {
+        self.is_configuration() && (self.activity != Activity::Idle || self.health == Health::Unknown)
     }
 
     pub fn is_configuration(&self) -> bool {

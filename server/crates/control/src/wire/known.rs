@@ -37,6 +37,8 @@ pub struct KnownDeployment {
     pub shared: Vec<(PathBuf, bool)>,
     #[serde(default)]
     pub has_hard_links: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_times: bool,
     pub is_canary: bool,
     pub after: Vec<String>,
     pub source: Source,

@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use crate::wire::set::Tie;
 use crate::wire::turn::Hold;
+use crate::wire::urgency::Urgent;
 use crate::wire::wait::Wait;
 
 /// One order as it is stored. It replaces the previous one about the same service, machine or name.
@@ -21,6 +22,8 @@ pub enum StandingOrder {
     Drain(PeerId, Hold),
     /// The versions of other names that a name's latest version needs.
     Ties(NameKey, Vec<Tie>),
+    /// The value of a service's restart counter that `--now` covers, and until when, in Unix milliseconds.
+    UrgentRestart(String, u64, u64),
 }
 
 #[derive(Debug, Clone, Default)]
@@ -28,6 +31,15 @@ pub struct StandingOrders {
     pub restarts: BTreeMap<String, u64>,
     pub drains: BTreeMap<PeerId, Hold>,
     pub ties: BTreeMap<NameKey, Vec<Tie>>,
+    pub urgent_restarts: BTreeMap<String, (u64, u64)>,
+}
+
+impl StandingOrders {
+    /// Returns the restarts that `--now` still covers.
+    pub fn urgent(&self, now_ms: u64) -> Vec<Urgent> {
+        let current = self.urgent_restarts.iter().filter(|(_, (_, until_ms))| now_ms < *until_ms);
+        current.map(|(service, (counter, _))| Urgent::Restart(service.clone(), *counter)).collect()
+    }
 }
 
 /// A drain that an operator has ordered, until the machine is back.
@@ -71,6 +83,9 @@ impl FromIterator<StandingOrder> for StandingOrders {
                 StandingOrder::Restart(service, counter) => all.restarts.extend([(service, counter)]),
                 StandingOrder::Drain(machine, drain) => all.drains.extend([(machine, drain)]),
                 StandingOrder::Ties(name, ties) => all.ties.extend([(name, ties)]),
+                StandingOrder::UrgentRestart(service, counter, until_ms) => {
+                    all.urgent_restarts.insert(service, (counter, until_ms));
+                }
             }
         }
         all

@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use shared::format::counted;
+use shared::format::{counted, listed};
 use shared::ids::PeerId;
 use shared::wire::labels::Labels;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
+use crate::wire::facts::{FleetFacts, MachineFacts};
 use crate::wire::policy::Policy;
 use crate::wire::releases::Note;
 use crate::wire::rollout::{StagesOut, StagesState};
+use crate::wire::service_status::ServiceGroup;
 use crate::wire::verdict::{Verdict, VerdictState};
 
 /// A name and the machines that deploy it.
@@ -25,6 +27,8 @@ pub struct ReleaseOut {
     pub version: u64,
     #[serde(default)]
     pub verdict: Verdict,
+    #[serde(default)]
+    pub facts: FleetFacts,
     /// When `stages` began, or else when the latest version was published (RFC 3339).
     pub changed_at: String,
     /// The note of the same change.
@@ -66,6 +70,12 @@ pub struct ReleaseOut {
     /// Under a policy, the names of the machines that are too old to wait for a turn in a rollback.
     #[serde(default)]
     pub unpaced: Vec<String>,
+    /// The machines that are too old to shorten a port drain under `now`. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unhurried: Vec<String>,
+    /// The groups of those `services` whose machines deploy different names. Omitted in `GET /releases`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<ServiceGroup>,
     /// Sorted by state and name. `GET /releases` lists at most one: the machine that was asked for, or else the first
     /// that has failed or is offline.
     pub machines: Vec<ReleaseMachine>,
@@ -104,6 +114,8 @@ pub struct ReleaseMachine {
     /// Its part in the name's verdict.
     #[serde(default)]
     pub verdict: VerdictState,
+    #[serde(default)]
+    pub facts: MachineFacts,
     #[serde(default)]
     pub held: bool,
     /// The version that it runs. A candidate has the number that it would become.
@@ -186,7 +198,16 @@ impl ReleaseOut {
             format!("rollout of v{} {state} in stage {} of {count}", stages.version, stages.stage)
         });
         let drift = (self.drifted > 0).then(|| format!("drift on {}", counted(self.drifted.into(), "machine")));
-        let unstarted = (self.verdict.state == VerdictState::Unstarted).then(|| self.verdict.summary());
+        let unstarted = (self.verdict.state == VerdictState::Unstarted).then(|| {
+            let Verdict { state, missing, .. } = &self.verdict;
+            let total = counted(self.verdict.total().into(), "machine");
+            let lack = if missing.is_empty() { "" } else { "; it lacks " };
+            format!(
+                "not started on {} of {total}{lack}{}",
+                self.verdict.count(*state),
+                listed(&Vec::from_iter(missing.clone()))
+            )
+        });
         let parts = rollout.into_iter().chain(unstarted).chain(drift).chain(self.held_remark());
         parts.reduce(|earlier, part| format!("{earlier}; {part}"))
     }

@@ -9,6 +9,7 @@ pub use shared::wire::release_event::StagesState;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
+use crate::wire::facts::Changing;
 use crate::wire::halt::Halt;
 use crate::wire::policy::Policy;
 use crate::wire::set::Tie;
@@ -147,6 +148,9 @@ pub struct StagesOut {
     pub failed: usize,
     /// Names of the machines that are in their trial.
     pub trying: Vec<String>,
+    /// The first 32 machines that are updating, soaking or reverting. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changing: Vec<Changing>,
     /// Names of the online machines that are still downloading or unpacking the candidate.
     pub preparing: Vec<String>,
     /// A name in `after` for which one of those machines waits.

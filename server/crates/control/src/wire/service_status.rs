@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
+use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
+use crate::wire::facts::{FleetFacts, HealthState, MachineFacts};
 use crate::wire::machine::RunningOut;
 use crate::wire::verdict::{Verdict, VerdictState};
 use crate::wire::wait::Wait;
@@ -14,12 +16,30 @@ pub struct ServiceStatus {
     pub name: String,
     /// Covers all its names, including those that the caller may not see.
     pub verdict: Verdict,
+    #[serde(default)]
+    pub facts: FleetFacts,
     /// The names that the caller may see, sorted.
     pub names: Vec<ServiceName>,
     /// When an operator last ordered a restart (RFC 3339).
     pub restarted_at: Option<String>,
+    /// Omitted if all its machines deploy the same names, and in `GET /services`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<ServiceGroup>,
+    /// The machines that are too old to shorten a port drain under `now`. Servers up to Grapevine 0.6.0 send none, and ignore `now`.
+    #[serde(default)]
+    pub unhurried: Option<Vec<String>>,
     /// Sorted by state and name. Empty in `GET /services`.
     pub machines: Vec<ServiceMachine>,
+}
+
+/// The machines that deploy the same names in a service. All groups of a service share its limits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ServiceGroup {
+    pub service: String,
+    /// Those of the names that the caller may see, sorted.
+    pub names: Vec<String>,
+    /// Sorted.
+    pub machines: Vec<String>,
 }
 
 /// One name of a service. All fields but the first are `null` until it is published.
@@ -40,6 +60,11 @@ pub struct ServiceMachine {
     #[schema(value_type = String)]
     pub id: PeerId,
     pub name: String,
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub zone: Option<Zone>,
+    #[serde(default)]
+    pub facts: MachineFacts,
     pub state: VerdictState,
     pub machine_state: MachineState,
     pub held: bool,
@@ -64,4 +89,39 @@ pub enum RestartState {
     /// It has restarted and is unhealthy, or its `drain` fails.
     Failed,
     Done,
+}
+
+impl ServiceStatus {
+    /// Derives the facts from the verdicts, if the server is too old to send them.
+    #[must_use]
+    pub fn with_facts(mut self) -> Self {
+        if self.facts.total() == 0 {
+            self.machines.iter_mut().for_each(|machine| machine.facts = machine.implied_facts());
+            let facts = FleetFacts::of(self.machines.iter().map(|it| (it.id, it.name.as_str(), &it.facts)));
+            self.facts = FleetFacts { missing: self.verdict.missing.clone(), ..facts };
+        }
+        self
+    }
+}
+
+impl ServiceMachine {
+    fn implied_facts(&self) -> MachineFacts {
+        let health = match (self.state, self.machine_state, self.healthy) {
+            (VerdictState::Drained, ..) => HealthState::Drained,
+            (_, MachineState::Offline, _) => HealthState::Offline,
+            (_, MachineState::Stopped, _) => HealthState::Stopped,
+            (VerdictState::Unstarted, ..) => HealthState::NotStarted,
+            (.., Some(true)) => HealthState::Healthy,
+            (.., Some(false)) => HealthState::Unhealthy,
+            (.., None) => HealthState::Unknown,
+        };
+        MachineFacts {
+            health,
+            reason: self.detail.clone(),
+            runs: self.runs.clone(),
+            held: self.held,
+            drifted: self.state == VerdictState::Drifted,
+            ..MachineFacts::default()
+        }
+    }
 }

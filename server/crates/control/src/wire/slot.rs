@@ -2,20 +2,34 @@
 
 use serde::{Deserialize, Serialize};
 use shared::ids::{PeerId, Version};
-use shared::wire::status::NameKey;
+use shared::wire::status::{MAX_FRAME_BYTES, NameKey};
 use shared::wire::zone::Zone;
 
 use crate::wire::mark::HoldMark;
+use crate::wire::service::appended;
 use crate::wire::trial::RolloutId;
+use crate::wire::vitals::Vitals;
 
 /// All services of a machine at one instant. Replaces its previous report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "SlotFrame", into = "SlotFrame")]
 pub struct SlotReport {
     /// Grows with each report and across restarts, so that a host with an older report frees no slot.
     pub serial: u64,
     pub services: Vec<ServiceReport>,
     /// The names whose state the peer has not read. They may have a slot.
     pub unread: Vec<NameKey>,
+}
+
+/// A [`SlotReport`] on the wire. An older server skips fields only at the end of a frame, so the vitals are there.
+#[derive(Serialize, Deserialize)]
+struct SlotFrame {
+    serial: u64,
+    services: Vec<ServiceReport>,
+    unread: Vec<NameKey>,
+    /// One for each name of each service. Empty up to Grapevine 0.6.0.
+    #[serde(default, deserialize_with = "appended")]
+    vitals: Vec<Option<Vitals>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,6 +92,9 @@ pub struct NameReport {
     pub restarted: Option<u64>,
     /// The version whose ties it needs to know.
     pub inquires: Option<Version>,
+    /// `None` up to Grapevine 0.6.0.
+    #[serde(skip)]
+    pub vitals: Option<Vitals>,
 }
 
 /// A change of one name outside a rollout. Equal changes on different machines vouch for each other.
@@ -171,7 +188,33 @@ pub enum Purpose {
     Unknown,
 }
 
+impl From<SlotReport> for SlotFrame {
+    fn from(SlotReport { serial, services, unread }: SlotReport) -> Self {
+        let vitals = services.iter().flat_map(|service| &service.names).map(|name| name.vitals.clone()).collect();
+        Self { serial, services, unread, vitals }
+    }
+}
+
+impl From<SlotFrame> for SlotReport {
+    fn from(SlotFrame { serial, mut services, unread, vitals }: SlotFrame) -> Self {
+        for (name, vitals) in services.iter_mut().flat_map(|service| &mut service.names).zip(vitals) {
+            name.vitals = vitals;
+        }
+        Self { serial, services, unread }
+    }
+}
+
 impl SlotReport {
+    /// Leaves out the vitals if they do not fit in a frame, as when hundreds of services fail at once. The slots must arrive.
+    #[must_use]
+    pub fn fitted(mut self) -> Self {
+        // The kind of the message takes one byte.
+        if !postcard::to_stdvec(&self).is_ok_and(|frame| frame.len() < MAX_FRAME_BYTES) {
+            self.services.iter_mut().flat_map(|service| &mut service.names).for_each(|name| name.vitals = None);
+        }
+        self
+    }
+
     /// Returns the services that a server cannot tell apart, such as two tables with one name.
     fn alike(&self, declared: &[String], name: NameKey) -> impl Iterator<Item = &ServiceReport> {
         self.services.iter().filter(move |it| it.declared == declared && it.has(name))
@@ -221,6 +264,7 @@ impl NameReport {
             rejected: None,
             restarted: None,
             inquires: None,
+            vitals: None,
         }
     }
 

@@ -30,6 +30,7 @@ use crate::wire::set::Tie;
 use crate::wire::slot::{Change, Grant, SlotReport};
 use crate::wire::trial::{Offer, Progress, RolloutEnd, TrialReport};
 use crate::wire::turn::{HoldMark, PolicyRecord, TurnOrder};
+use crate::wire::urgency::Urgent;
 
 /// Far above the size of the longest policy with its proof.
 pub const MAX_POLICY_BYTES: usize = 4096;
@@ -105,6 +106,8 @@ pub enum ToMachine {
     /// A declared service's restart counter.
     Restart(String, u64),
     Drain(HoldMark),
+    /// The change needs no patience: its drain is short, and it goes before an operator's drain that has yet to begin.
+    Urgent(Urgent),
 }
 
 impl Message for ToServer {
@@ -145,6 +148,9 @@ impl Message for ToServer {
                 limit("name list", services.iter().map(|it| it.names.len().max(1)).sum(), 4 * MAX_DEPLOYMENTS)?;
                 let mut failures = services.iter().flat_map(|service| &service.drain_failure);
                 failures.try_for_each(|reason| limit("failure reason", reason.len(), MAX_TEXT_BYTES))?;
+                let names = services.iter().flat_map(|service| &service.names);
+                let mut errors = names.filter_map(|name| name.vitals.as_ref()?.error.as_ref());
+                errors.try_for_each(|error| limit("failure reason", error.len(), MAX_TEXT_BYTES))?;
                 let mut declared = services.iter().flat_map(|service| &service.declared);
                 declared.try_for_each(|name| limit("service name", name.len(), MAX_NAME_BYTES))
             }
@@ -161,7 +167,7 @@ impl ToMachine {
 }
 
 impl Message for ToMachine {
-    const KINDS: u8 = 18;
+    const KINDS: u8 = 19;
 
     fn check(&self) -> Result<(), StatusError> {
         match self {
@@ -175,8 +181,11 @@ impl Message for ToMachine {
                 uploads.iter().try_for_each(|upload| limit("file name", upload.update.name.len(), MAX_TEXT_BYTES))
             }
             Self::Policy(_, record) => check_policy(record),
-            Self::Restart(service, _) => limit("service name", service.len(), MAX_NAME_BYTES),
+            Self::Restart(service, _) | Self::Urgent(Urgent::Restart(service, _)) => {
+                limit("service name", service.len(), MAX_NAME_BYTES)
+            }
             Self::Ties(..)
+            | Self::Urgent(_)
             | Self::Drain(_)
             | Self::Welcome { .. }
             | Self::Retry { .. }

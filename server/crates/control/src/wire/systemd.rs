@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,12 @@ pub struct Systemd {
     /// Each path leads through the symlink of the service's first name.
     pub unit_files: Vec<(Unit, PathBuf)>,
     pub drain: Option<PortDrain>,
+    /// How long that drain waits for open connections, if the definition says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_wait: Option<Duration>,
+    /// Whether that drain delays connections, and the definition leaves `timeout` at its default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_timeout: bool,
     /// The drains of earlier definitions, whose ports may still be closed.
     pub former_drains: BTreeSet<PortDrain>,
 }
@@ -49,6 +56,18 @@ impl Systemd {
 impl Unit {
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    pub fn is_service(&self) -> bool {
+        self.kind() == "service"
+    }
+
+    pub fn is_socket(&self) -> bool {
+        self.kind() == "socket"
+    }
+
+    fn kind(&self) -> &str {
+        self.0.rsplit('.').next().unwrap_or_default()
     }
 
     pub fn is_template(&self) -> bool {

@@ -1,9 +1,8 @@
-//! The server's one judgement of a name or a service. Commands, the dashboard and metrics only put it into words.
+//! The worst state of a name or a service, for exit statuses, metrics and scripts. People see [`super::facts`] instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use shared::format::{counted, listed, printable};
 use shared::ids::PeerId;
 use utoipa::ToSchema;
 
@@ -104,33 +103,6 @@ impl VerdictState {
             Self::Reconnecting | Self::Undeployed | Self::Unknown => VerdictLevel::Idle,
         }
     }
-
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Aborted => "aborted",
-            Self::Failed => "failed",
-            Self::Unhealthy => "unhealthy",
-            Self::Blocked => "blocked",
-            Self::Paused => "paused",
-            Self::Unstarted => "not started",
-            Self::Offline => "offline",
-            Self::Stopped => "stopped",
-            Self::Drained => "drained",
-            Self::RollingOut => "rolling out",
-            Self::Changing => "changing",
-            Self::Reconnecting => "reconnecting",
-            Self::Drifted => "drifted",
-            Self::Live => "live",
-            Self::Held => "held",
-            Self::Undeployed => "not deployed",
-            Self::Unknown => "unknown",
-        }
-    }
-
-    /// Returns whether the remedy is at a machine, so that all names with this state are one problem.
-    pub fn is_about_machines(self) -> bool {
-        matches!(self, Self::Unhealthy | Self::Offline | Self::Stopped | Self::Drained)
-    }
 }
 
 impl Verdict {
@@ -156,45 +128,5 @@ impl Verdict {
 
     pub fn live(&self) -> u32 {
         self.count(VerdictState::Live) + self.count(VerdictState::Drifted)
-    }
-
-    pub fn needs_attention(&self) -> bool {
-        self.level <= VerdictLevel::Warning
-    }
-
-    /// Returns a phrase such as `unhealthy on 1 of 30 machines`.
-    pub fn summary(&self) -> String {
-        let word = self.state.word();
-        let count = self.count(self.state);
-        let share = |count: u32| format!("{count} of {}", counted(self.total().into(), "machine"));
-        printable(&match self.state {
-            VerdictState::Offline | VerdictState::Stopped | VerdictState::Drained
-                if self.count(VerdictState::RollingOut) > 0 =>
-            {
-                format!("rolling out; {} {word}", share(count))
-            }
-            VerdictState::Unhealthy if count == self.unhealthy_held => {
-                format!("{word} on {}", counted(count.into(), "held machine"))
-            }
-            VerdictState::Unstarted if !self.missing.is_empty() => {
-                format!("{word} on {}; it lacks {}", share(count), listed(&Vec::from_iter(self.missing.clone())))
-            }
-            VerdictState::Failed | VerdictState::Unhealthy | VerdictState::Unstarted | VerdictState::Drifted => {
-                format!("{word} on {}", share(count))
-            }
-            VerdictState::Offline
-            | VerdictState::Stopped
-            | VerdictState::Drained
-            | VerdictState::Changing
-            | VerdictState::Reconnecting => format!("live on {}; {count} {word}", share(self.live())),
-            VerdictState::Live => format!("healthy on {}", share(count)),
-            VerdictState::Held => "every machine is held".to_owned(),
-            VerdictState::Aborted
-            | VerdictState::Blocked
-            | VerdictState::Paused
-            | VerdictState::RollingOut
-            | VerdictState::Undeployed
-            | VerdictState::Unknown => word.to_owned(),
-        })
     }
 }

@@ -381,6 +381,7 @@ impl Candidates {
                 hold: self.common.hold,
                 drain: self.common.drain,
                 restarts: Arc::clone(&self.common.restarts),
+                urgent: Arc::clone(&self.common.urgent),
                 pacing: self.pacing(),
                 ..named.orders.clone()
             },
@@ -444,6 +445,7 @@ impl Candidates {
             | ToMachine::Unsettled(key, _) => *key == name.key(),
             // Fleets that share a name probably share the names of their services too.
             ToMachine::Restart(..) => true,
+            ToMachine::Urgent(urgent) => urgent.name().is_none_or(|key| key == name.key()),
             ToMachine::Hold(_)
             | ToMachine::Drain(_)
             | ToMachine::Retry { .. }

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::deploy::Deployer;
+use crate::deploy::grouping::obstacle;
 use crate::deploy::ordering::Adoption;
-use crate::deploy::plan::obstacle;
 use crate::deploy::sequence::host::Report;
 use crate::deploy::status::Warning;
 use crate::deploy::target::{Source, Target};

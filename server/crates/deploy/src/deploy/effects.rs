@@ -1,10 +1,10 @@
-//! Predicts how a machine's [`plan`] for new definitions affects its deployments. Does no I/O. Internal.
+//! Predicts how new definitions affect a machine's deployments. Does no I/O. Internal.
 
 use std::sync::Arc;
 
 use grapevine_control::wire::fleet_preview::Effect;
 
-use crate::deploy::plan::{obstacle, plan};
+use crate::deploy::grouping::{obstacle, services};
 use crate::deploy::target::{Removal, Target};
 
 /// Returns the deployments that a change from `before` to `defined` affects, or why the machine would refuse it.
@@ -17,7 +17,7 @@ pub fn predict(
     let running: Vec<_> = known.iter().filter(|it| has_release(it)).cloned().collect();
     obstacle(&running, defined).map_or(Ok(()), Err)?;
 
-    let planned = plan(&known, defined).concat();
+    let planned = services(&known, defined).concat();
     let leaving = planned.into_iter().filter_map(|target| {
         let effect = match target.removal? {
             Removal::Stopped if removed.iter().any(|it| it.is_same(&target)) => return None,

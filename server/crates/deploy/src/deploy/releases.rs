@@ -58,10 +58,12 @@ pub(super) struct Releases {
 pub(super) fn linked_release(link: &Path) -> Result<Option<OsString>, DeployError> {
     let unmanaged = |kind| DeployError::Unmanaged { path: link.to_owned(), kind };
     match fs::read_link(link) {
-        Ok(target) => match target.strip_prefix(dir_name(link)).ok().and_then(|inside| inside.iter().next()) {
-            Some(release) => Ok(Some(release.to_owned())),
-            None => Err(unmanaged("a symlink")),
-        },
+        Ok(target) => {
+            // An operator who links a release by hand may give its absolute path.
+            let inside = target.strip_prefix(dir_name(link)).or_else(|_| target.strip_prefix(releases_path(link)));
+            let release = inside.ok().and_then(|inside| inside.iter().next()).ok_or_else(|| unmanaged("a symlink"))?;
+            Ok(Some(release.to_owned()))
+        }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) if error.kind() == ErrorKind::InvalidInput => {
             Err(unmanaged(if link.is_dir() { "a directory" } else { "a file" }))

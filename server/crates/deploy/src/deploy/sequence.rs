@@ -1,42 +1,48 @@
 //! Runs one service. Does no I/O: each deployment's [`Host`] supplies the time and the inputs, and runs the commands.
 //!
-//! Each round brings the facts up to date, asks the `planner` for the next step, and takes it. The loop is an `async fn`
-//! that awaits only its hosts, so it needs no runtime, and dropping it is a crash. A sequence has one definition. With
-//! another one, a new sequence continues from the saved state. `docs/GATE.md` explains the design.
+//! Each round observes the machine, passes the `facts` to the `planner`, takes the step that it returns, and reports.
+//! The loop is an `async fn` that awaits only its hosts, so it needs no runtime, and dropping it is a crash. A sequence has
+//! one definition. With another one, a new sequence continues from the saved state. `docs/GATE.md` explains the design.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use futures_util::future::select_all;
-use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_state::ServiceState;
 use shared::rng::Rng;
 
-use crate::deploy::sequence::health::Check;
+use crate::deploy::sequence::attempts::Retry;
+use crate::deploy::sequence::check::{Check, CheckId};
+use crate::deploy::sequence::facts::request::{OpenRequest, PATIENCE_MS};
 use crate::deploy::sequence::host::Host;
-pub use crate::deploy::sequence::member::Member;
-use crate::deploy::sequence::planner::{Id, Mode, Name, Next, Situation, plan};
-use crate::deploy::sequence::slot::{PATIENCE_MS, Request};
-use crate::deploy::sequence::version::Retry;
+use crate::deploy::sequence::planner::{Drain, Id, Next, plan};
 use crate::deploy::target::Target;
 
+pub use crate::deploy::sequence::member::Member;
+
+mod attempts;
+mod candidate;
 mod change;
+mod check;
 mod digest;
 mod drain;
+mod facts;
 mod health;
 pub mod host;
 mod maintenance;
 mod member;
+mod participation;
 mod planner;
 mod removal;
 mod report;
 mod restart;
 mod set;
 mod slot;
+mod startup;
 mod storage;
 mod trial;
 mod verdict;
 mod version;
+mod vitals;
 
 #[derive(Debug)]
 pub struct Sequence<H: Host> {
@@ -45,7 +51,7 @@ pub struct Sequence<H: Host> {
     /// One for each declared service, and one for each table.
     checks: Vec<Check>,
     state: ServiceState,
-    request: Option<Request>,
+    request: Option<OpenRequest>,
     /// The number of the latest request or slot.
     number: u64,
     /// Whether the service has been drained or reloaded, and is neither back nor out of time.
@@ -86,7 +92,7 @@ impl<H: Host> Sequence<H> {
     /// With `is_one_run`, it takes no slot, and tries a version again that was rejected before the start.
     pub fn new(mut members: Vec<Member<H>>, is_one_run: bool, mut rng: Rng) -> Self {
         Self {
-            checks: health::assign(&mut members),
+            checks: assign_checks(&mut members),
             number: members.first().map_or(0, |member| member.host.next_claim()),
             members,
             state: ServiceState::default(),
@@ -106,20 +112,22 @@ impl<H: Host> Sequence<H> {
     /// Runs until the peer stops, the definition changes, or removed deployments have ended. Returns those.
     pub async fn run(mut self) -> Vec<Arc<Target>> {
         loop {
-            Box::pin(self.review()).await;
+            Box::pin(self.observe()).await;
             match plan(&self.situation()) {
                 Next::Unpack(id) => Box::pin(self.unpack(id, self.is_granted(id))).await,
                 Next::UnpackOffer(id) => Box::pin(self.unpack(id, true)).await,
                 Next::Change(permit, moves) => Box::pin(self.change(permit, moves)).await,
-                Next::Decline(id) => self.with_mates(id).into_iter().for_each(|id| self[id].decline()),
+                Next::Decline(id) => self.all_in_rollout(id).into_iter().for_each(|id| self[id].decline()),
+                Next::BeginMaintenance(permit) => Box::pin(self.begin_maintenance(permit)).await,
+                Next::EndMaintenance => self.end_maintenance(),
                 Next::Drain => Box::pin(self.keep_drained()).await,
                 Next::Undrain => Box::pin(self.undrain()).await,
                 Next::Resume => self.resume_service(),
+                Next::GiveUp => self.give_up(),
                 Next::Finish => self.finish(),
-                Next::Wait(_) if self.is_stranded() => self.give_up(),
                 Next::Wait(wait) => {
                     self.ask(&wait);
-                    let ended = self.take_leave();
+                    let ended = self.end_removed();
                     self.commit().await;
                     if !ended.is_empty() {
                         return ended;
@@ -137,11 +145,16 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Brings the facts up to date. Runs no command, and changes nothing that the service can see.
-    async fn review(&mut self) {
+    async fn observe(&mut self) {
         self.round_ms = self.now_ms();
         self.refresh().await;
         self.remember_orders();
-        self.review_maintenance();
+        self.remember_drain();
+        // No check runs and no release is inspected in maintenance, so the planner must first begin or end that.
+        if matches!(self.drain(), Drain::Unused | Drain::Lifted) {
+            return;
+        }
+
         self.members.iter_mut().for_each(Member::adopt_restart_counter);
         self.ids().for_each(|id| self.review_version(id));
         self.review_checks();
@@ -158,38 +171,6 @@ impl<H: Host> Sequence<H> {
         self.has_looked = true;
     }
 
-    fn situation(&self) -> Situation {
-        let name = |id| Name {
-            want: self.want(id),
-            duty: self.duty(id),
-            current: self[id].identity(self[id].current()),
-            base: self[id].identity(self[id].base()),
-            rejected: self[id].state.rejected_revisions.clone(),
-            is_changing: self.is_changing(id),
-            is_table: self[id].target.service.is_none(),
-            has_new_offer: self[id].has_new_offer(),
-            partners: self.partners(id),
-        };
-        let first = &self[Id(0)].seen;
-        let has_started = self.members.iter().any(Member::has_run);
-        let unless_held = if self.is_slot_in_doubt() { Mode::InDoubt } else { Mode::Running };
-        let unless_ending = if self.is_held() { Mode::Held } else { unless_held };
-
-        Situation {
-            names: self.ids().map(name).collect(),
-            mode: if first.is_stopping || first.is_outdated { Mode::Ending } else { unless_ending },
-            state: self.state.clone(),
-            // Another definition or name may be the remedy for a first start that fails.
-            is_starting: self.is_starting && (has_started || first.is_stopping),
-            standing: self.standing(),
-            found: self.found(),
-            is_over: self.is_over(),
-            answer: self.answer(),
-            port_drain: self.members.iter().find_map(|member| member.target.systemd.drain),
-            may_drain: self.round_ms >= self.draining.due_ms,
-        }
-    }
-
     /// Waits until an input changes, a check ends or something is due.
     async fn sleep(&mut self) {
         for member in &mut self.members {
@@ -200,72 +181,46 @@ impl<H: Host> Sequence<H> {
             }
         }
 
-        let timers =
-            self.members.iter().flat_map(Member::timers).chain(self.request_timers()).chain([self.draining.due_ms]);
+        let timers = self
+            .members
+            .iter()
+            .flat_map(Member::timers)
+            .chain(self.request_timers())
+            .chain([self.draining.due_ms, self.return_ms()]);
         let until_ms = timers.filter(|at_ms| *at_ms > self.round_ms).fold(u64::MAX, u64::min);
         self.run_checks(until_ms).await;
     }
+}
 
-    /// Completes at `until_ms`, or once the inputs of any deployment differ from those of this round.
-    async fn changed(&self, until_ms: u64) {
-        select_all(self.members.iter().map(|it| Box::pin(it.host.changed(it.seen.revision, until_ms)))).await;
+#[expect(clippy::indexing_slicing, reason = "an ID is an index of the checks, which never change")]
+impl<H: Host> Index<CheckId> for Sequence<H> {
+    type Output = Check;
+
+    fn index(&self, id: CheckId) -> &Check {
+        &self.checks[id.0]
     }
+}
 
-    fn ids(&self) -> impl Iterator<Item = Id> + Clone + use<H> {
-        (0..self.members.len()).map(Id)
+#[expect(clippy::indexing_slicing, reason = "an ID is an index of the checks, which never change")]
+impl<H: Host> IndexMut<CheckId> for Sequence<H> {
+    fn index_mut(&mut self, id: CheckId) -> &mut Check {
+        &mut self.checks[id.0]
     }
+}
 
-    fn now_ms(&self) -> u64 {
-        self[Id(0)].host.now_ms()
-    }
-
-    fn is_changing(&self, id: Id) -> bool {
-        self.state.names.contains(&self[id].key)
-    }
-
-    /// Returns whether an operator's order may begin, because no change awaits its result or is soaking.
-    fn is_between_changes(&self) -> bool {
-        !self.is_starting && self.state.slot.is_none_or(|slot| slot.has_failed)
-    }
-
-    /// Returns the deployments that share the check of `id`: its declared service, or only its name.
-    fn family(&self, id: Id) -> impl Iterator<Item = Id> + Clone + use<'_, H> {
-        self[self[id].check].members.iter().copied()
-    }
-
-    /// Returns the deployments of the same name at its former or its new path.
-    fn twins(&self, id: Id) -> impl Iterator<Item = Id> + use<'_, H> {
-        self.ids().filter(move |it| self[*it].key == self[id].key && self[*it].target.is_twin_of(&self[id].target))
-    }
-
-    /// Returns whether the service has worked with the name at its other path. A release from an earlier use of this path is
-    /// then not the one that it runs.
-    fn is_moving(&self, id: Id) -> bool {
-        self.twins(id).any(|twin| self[twin].has_run())
-    }
-
-    /// Returns whether the name is linked at its new path.
-    fn is_superseded(&self, id: Id) -> bool {
-        self[id].target.removal.is_some() && self.twins(id).any(|twin| self[twin].is_in_use())
-    }
-
-    fn has_started(&self, id: Id) -> bool {
-        // Services that only share a command start by themselves, but a converted table may continue as a service.
-        let own = &self[id].target;
-        let is_related = |it: &Target| own.service.is_none() || it.service.is_none() || it.is_declared_with(own);
-        self.members.iter().any(|other| other.has_run() && is_related(&other.target))
-    }
-
-    /// Returns the other names that a declared service lacks for its first start.
-    fn missing(&self, id: Id) -> Vec<QualifiedName> {
-        // A name that is added during that start does not undo it.
-        let is_under_way = || self.family(id).any(|it| self.is_changing(it) && self[it].is_in_use());
-        let defined = self.twins(id).find(|twin| self[*twin].target.removal.is_none()).unwrap_or(id);
-        if self[defined].target.service.is_none() || self.has_started(id) || is_under_way() {
-            return Vec::new();
+/// Creates the checks, and tells each deployment which one is its own.
+fn assign_checks<H: Host>(members: &mut [Member<H>]) -> Vec<Check> {
+    let mut checks: Vec<Check> = Vec::new();
+    for index in 0..members.len() {
+        let (earlier, [member, ..]) = members.split_at_mut(index) else { break };
+        let same_service = earlier
+            .iter()
+            .find(|it| it.target.is_declared_with(&member.target) || it.target.is_other_path_of(&member.target));
+        member.check = same_service.map_or(CheckId(checks.len()), |it| it.check);
+        match checks.get_mut(member.check.0) {
+            Some(check) => check.members.push(Id(index)),
+            None => checks.push(Check { members: vec![Id(index)], ..Check::default() }),
         }
-        let others = self.family(id).filter(|other| *other != id).map(|other| &self[other]);
-        let unlinked = others.filter(|other| other.target.removal.is_none() && !other.is_in_use());
-        unlinked.map(|other| other.target.name().clone()).collect()
     }
+    checks
 }

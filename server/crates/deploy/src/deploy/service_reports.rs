@@ -39,7 +39,7 @@ impl ServiceReports {
 
         unread.extend(deployments.into_values());
         let services = self.reports.values().cloned().collect();
-        self.combined = Arc::new(SlotReport { serial: self.combined.serial + 1, services, unread });
+        self.combined = Arc::new(SlotReport { serial: self.combined.serial + 1, services, unread }.fitted());
     }
 
     /// Raises the serial to at least `serial`. Returns whether it was lower.

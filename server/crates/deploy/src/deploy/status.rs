@@ -65,6 +65,10 @@ pub(super) struct Slot {
     pub(super) awaited: Vec<QualifiedName>,
     /// `None` until the deployment's state has been read.
     pub(super) report: Option<Report>,
+    /// Stands in for `report` on a new machine that lacks a program, user or group, so that it counts in its service.
+    pub(super) unstarted: Option<Report>,
+    /// The rollout that has failed here for lack of a program, user or group.
+    pub(super) refusal: Option<TrialReport>,
     /// The latest reason, if the deployment has been unhealthy since its last pass.
     unhealthy: Option<String>,
     /// The detail of each condition that concerns its files.
@@ -78,13 +82,15 @@ pub(super) enum Warning {
     OldProcess,
     OpenConnections,
     UnusedPort,
+    LongDelay,
     DisabledUnit,
+    NoCheck,
     MisplacedFile,
 }
 
 impl Slot {
     fn record(&self, omitted: &[String]) -> Option<DeploymentReport> {
-        let record = self.report.as_ref()?.record(&self.target, self.group, omitted);
+        let record = self.report.as_ref().or(self.unstarted.as_ref())?.record(&self.target, self.group, omitted);
         Some(DeploymentReport { warnings: self.warnings.values().cloned().collect(), ..record })
     }
 
@@ -106,6 +112,8 @@ impl Statuses {
             inherited: None,
             awaited: Vec::new(),
             report: None,
+            unstarted: None,
+            refusal: None,
             unhealthy: None,
             problems: BTreeMap::new(),
             warnings: BTreeMap::new(),
@@ -240,21 +248,20 @@ impl Statuses {
         first.map(|target| target.name().key()).collect()
     }
 
-    /// Groups the slots by name, and omits the names of which one has not reported yet.
     fn by_name(&self) -> impl Iterator<Item = Vec<&Slot>> {
         let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for slot in self.slots.values() {
             names.entry(slot.target.name()).or_default().push(slot);
         }
-        names.into_values().filter(|slots| slots.iter().all(|slot| slot.report.is_some()))
+        names.into_values()
     }
 
-    /// Returns each name's progress in its newest rollout. Of several deployments, the least advanced counts.
+    /// Returns each name's progress in its newest rollout, once all its deployments have reported. The least advanced counts.
     pub(super) fn trials(&self) -> impl Iterator<Item = TrialReport> {
         let reports = |slots: Vec<&'_ Slot>| {
-            least_advanced(&slots.iter().filter_map(|it| it.report.as_ref()).collect::<Vec<_>>())
+            least_advanced(&slots.iter().map(|it| it.report.as_ref()).collect::<Option<Vec<_>>>()?)
         };
-        self.by_name().filter_map(reports)
+        self.by_name().filter_map(reports).chain(self.slots.values().filter_map(|slot| slot.refusal.clone()))
     }
 
     pub(super) fn summary(&self) -> Summary {
@@ -274,7 +281,8 @@ impl Statuses {
         let unhealthy =
             |slot: &Slot| Some(format!("{} is unhealthy: {}", slot.target.name(), slot.unhealthy.as_ref()?));
         let record = |slots: Vec<&Slot>| {
-            slots.into_iter().filter_map(|slot| slot.record(&self.omitted)).reduce(DeploymentReport::merge)
+            let records: Option<Vec<_>> = slots.into_iter().map(|slot| slot.record(&self.omitted)).collect();
+            records?.into_iter().reduce(DeploymentReport::merge)
         };
         let mut records: Vec<_> = self.by_name().filter_map(record).collect();
         // A server must know the whole service before it answers a claim.

@@ -5,21 +5,24 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::slice;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use grapevine_base::clock;
 use grapevine_control::wire::systemd::Unit;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::deploy::sequence::host::Fault;
 use crate::deploy::status::Warning;
+use crate::deploy::systemd::systemctl::Status;
 pub use crate::deploy::systemd::systemctl::arguments;
 use crate::deploy::systemd::watch::Watch;
 use crate::deploy::target::Target;
 use crate::hook::Step;
 
 mod journal;
+mod members;
 mod port_drain;
 mod systemctl;
 mod unit_files;
@@ -40,8 +43,7 @@ pub(super) struct Supervisor<'a> {
 /// Returns the IDs of the service's running invocations.
 pub(super) async fn invocations(target: &Target) -> Result<BTreeSet<String>, String> {
     let mut running = BTreeSet::new();
-    for unit in &target.systemd.units {
-        let status = systemctl::show(unit).await?;
+    for (_, status) in members::show(&target.systemd.units).await? {
         if !status.has_ended() && !status.invocation.is_empty() {
             running.insert(status.invocation);
         }
@@ -65,13 +67,18 @@ impl Supervisor<'_> {
             }
             Step::Drain => self.drain(command).await,
             Step::Reload => self.reload(command).await,
-            Step::Health if self.target.has_units() => self.health(command).await,
-            Step::Health | Step::Ready => command.await,
+            Step::Health => {
+                let result = if self.target.has_units() { self.health(command).await } else { command.await };
+                if result.is_ok() {
+                    (self.warn)(Warning::NoCheck, self.describe_missing_check());
+                    self.review_listeners().await;
+                }
+                result
+            }
+            Step::Ready => command.await,
             Step::Undrain => {
                 self.open_ports().await.map_err(fault)?;
-                if let Some(drain) = self.target.systemd.drain {
-                    (self.warn)(Warning::UnusedPort, port_drain::describe_unused(drain).await);
-                }
+                (self.warn)(Warning::LongDelay, self.describe_long_delay());
                 let is_done = self.drain_units().any(|unit| self.is_supplied(step, "stop", &[unit]));
                 if is_done { Ok(()) } else { command.await }
             }
@@ -86,6 +93,24 @@ impl Supervisor<'_> {
 
     fn restarts(&self) -> bool {
         self.is_supplied(Step::Reload, "restart", &self.target.systemd.units)
+    }
+
+    fn describe_long_delay(&self) -> Option<String> {
+        let timeout = self.target.deployment.timeout;
+        self.target.systemd.lacks_timeout.then(|| {
+            format!("with `delay`, a release that fails to start keeps all requests waiting for {timeout:?}; set `timeout` to the time that a start needs")
+        })
+    }
+
+    /// Only a service that has passed `health` must be listening. With `delay`, the port may open before that.
+    async fn review_listeners(&self) {
+        if let Some(drain) = self.target.systemd.drain
+            && !self.watch.has_listener.load(Ordering::Relaxed)
+        {
+            let warning = port_drain::describe_unused(drain).await;
+            self.watch.has_listener.store(warning.is_none(), Ordering::Relaxed);
+            (self.warn)(Warning::UnusedPort, warning);
+        }
     }
 
     fn drain_units(&self) -> impl Iterator<Item = Unit> + use<'_> {
@@ -130,8 +155,56 @@ impl Supervisor<'_> {
         if let Err(fault) = command.await {
             return Err(explain_start(self.target, Step::Drain, &[drain.unit()], started_ms).await.unwrap_or(fault));
         }
-        (self.warn)(Warning::OpenConnections, port_drain::wait(drain, self.target.deployment.timeout).await.err());
         Ok(())
+    }
+
+    pub(super) async fn await_connections(&self, hurry: impl Future<Output = ()>) {
+        if let Some((drain, limit)) = self.target.systemd.drain.zip(self.target.connection_wait()) {
+            (self.warn)(Warning::OpenConnections, port_drain::wait(drain, limit, hurry).await.err());
+        }
+    }
+
+    /// Returns whether the step's command stops the units, so that [`Self::after_stop`] enforces its `timeout`.
+    pub(super) fn stops_units(&self, step: Step) -> bool {
+        match step {
+            Step::Reload => self.restarts(),
+            Step::Stop => self.is_supplied(step, "stop", &self.target.systemd.units),
+            Step::Check | Step::Drain | Step::Health | Step::Ready | Step::Undrain => false,
+        }
+    }
+
+    /// Runs a command whose `timeout` pauses while the old process stops.
+    ///
+    /// Suppose that a bad release hangs and ignores SIGTERM. systemd kills it after 90 s, which is no fault of its successor.
+    async fn after_stop(&self, step: Step, command: Command<'_>) -> Result<(), Fault> {
+        if !self.stops_units(step) {
+            return command.await;
+        }
+
+        let timeout = self.target.deployment.timeout;
+        let expiry = async {
+            let started = Instant::now();
+            let mut paused = Duration::ZERO;
+            while started.elapsed() < timeout + paused {
+                let before = Instant::now();
+                sleep(GLANCE).await;
+                if self.is_stopping().await {
+                    paused = (paused + before.elapsed()).min(self.watch.stop_limit(self.target));
+                }
+            }
+        };
+        tokio::select! {
+            result = command => result,
+            () = expiry => Err(Fault::new(step, &format!("systemctl timed out after {timeout:?}"))),
+        }
+    }
+
+    async fn is_stopping(&self) -> bool {
+        let units = members::show(&self.target.systemd.units).await.unwrap_or_default();
+        for (unit, status) in &units {
+            self.watch.note_stop_timeout(unit, status);
+        }
+        units.iter().any(|(_, status)| status.active == "deactivating")
     }
 
     async fn open_ports(&self) -> Result<(), String> {
@@ -145,31 +218,39 @@ impl Supervisor<'_> {
         let fault = |message: String| Fault::new(Step::Reload, &message);
         let systemd = &self.target.systemd;
         self.watch.forget();
-        unit_files::install(systemd).await.map_err(fault)?;
+        unit_files::install(systemd, self.restarts()).await.map_err(fault)?;
+        let watched = members::names(&systemd.units).await;
         if self.restarts() {
             // A crash loop has used up the unit's starts, which would keep its revert from starting. This fails for a unit
             // that is not loaded, and so has nothing to reset.
-            drop(systemctl::run("reset-failed", &systemd.units).await);
+            drop(systemctl::run("reset-failed", &watched).await);
         } else {
-            restart_crashed(&systemd.units).await;
+            restart_crashed(&watched).await;
         }
 
         let started_ms = clock::now_ms();
-        if let Err(fault) = command.await {
+        let restart = async {
+            command.await?;
+            if self.restarts() {
+                members::await_restarts(&systemd.units).await;
+            }
+            Ok(())
+        };
+        if let Err(failure) = self.after_stop(Step::Reload, Box::pin(restart)).await {
             let units = if self.restarts() { systemd.units.as_slice() } else { &[] };
-            return Err(explain_start(self.target, Step::Reload, units, started_ms).await.unwrap_or(fault));
+            // A restart has no `check`, and may have no drain either.
+            self.check_machine().await.map_err(fault)?;
+            return Err(explain_start(self.target, Step::Reload, units, started_ms).await.unwrap_or(failure));
         }
 
         let mut disabled = None;
-        for unit in &systemd.units {
-            let status = systemctl::show(unit).await.map_err(fault)?;
-            if status.file == "disabled" {
-                disabled =
-                    Some(format!("{unit} is disabled, and may not start at boot; run `systemctl enable {unit}`"));
+        for (unit, status) in members::show(&systemd.units).await.map_err(fault)? {
+            if systemd.units.contains(&unit) {
+                disabled = disabled.or(describe_boot(&unit, &status));
             }
             // Another command may only have asked for a start.
             if self.restarts() || status.is_active() {
-                self.watch.begin(unit, status, started_ms);
+                self.watch.begin(&unit, status, started_ms);
             }
         }
         (self.warn)(Warning::DisabledUnit, disabled);
@@ -195,13 +276,20 @@ impl Supervisor<'_> {
         self.watch.check(self.target).await.map_err(|fault| Fault { is_refused, ..fault }).and(result)
     }
 
+    fn describe_missing_check(&self) -> Option<String> {
+        let unit = self.target.systemd.units.first()?;
+        (self.watch.is_blind() && !self.target.has_probe()).then(|| {
+            format!("{unit} has no process, so nothing checks a release after its start; add `health`, or list its services in `unit`")
+        })
+    }
+
     async fn stop(&self, command: Command<'_>) -> Result<(), Fault> {
         let fault = |message: String| Fault::new(Step::Stop, &message);
         let systemd = &self.target.systemd;
-        if let Err(failure) = command.await {
+        if let Err(failure) = self.after_stop(Step::Stop, command).await {
             // Stopping fails for a unit that does not exist, as when a removal is repeated after a crash.
-            let is_supplied = self.is_supplied(Step::Stop, "stop", &systemd.units);
-            if !is_supplied || !invocations(self.target).await.is_ok_and(|running| running.is_empty()) {
+            if !self.stops_units(Step::Stop) || !invocations(self.target).await.is_ok_and(|running| running.is_empty())
+            {
                 return Err(failure);
             }
         }
@@ -211,10 +299,36 @@ impl Supervisor<'_> {
     }
 }
 
+/// Returns a warning if no boot would start the unit.
+fn describe_boot(unit: &Unit, status: &Status) -> Option<String> {
+    match status.file.as_str() {
+        "disabled" | "linked" | "enabled-runtime" => {
+            Some(format!("{unit} is disabled, and may not start at boot; run `systemctl enable {unit}`"))
+        }
+        "static" if !status.is_pulled_in => Some(format!(
+            "{unit} has no [Install] section, and will not start at boot; add one with `WantedBy=multi-user.target`"
+        )),
+        _ => None,
+    }
+}
+
+/// Returns why systemd may still be waiting for the start of a program that is running.
+fn describe_hanging_start(status: &Status) -> Option<&'static str> {
+    let is_hanging = (status.active == "activating" && !status.awaits_restart) || status.result == "timeout";
+    match status.kind.as_str() {
+        _ if !is_hanging => None,
+        "notify" | "notify-reload" => {
+            Some("has not reported that it is ready; make it call sd_notify, or set Type=exec")
+        }
+        "forking" | "oneshot" => Some("has not exited; if it stays in the foreground, set Type=exec"),
+        _ => None,
+    }
+}
+
 /// Suppose that `reload` sends a signal, and a bad release has killed the process. Its revert would have nothing to signal.
 async fn restart_crashed(units: &[Unit]) {
     for unit in units {
-        if systemctl::show(unit).await.is_ok_and(|status| status.has_crashed()) {
+        if systemctl::show(unit).await.is_ok_and(|status| status.has_crashed() || status.is_recycling()) {
             // Without permission, the command may still start it.
             drop(systemctl::run("reset-failed", slice::from_ref(unit)).await);
             drop(systemctl::run("restart", slice::from_ref(unit)).await);
@@ -225,17 +339,28 @@ async fn restart_crashed(units: &[Unit]) {
 /// Describes the first unit that has failed to start, because `systemctl` only refers to the journal.
 async fn explain_start(target: &Target, step: Step, units: &[Unit], since_ms: u64) -> Option<Fault> {
     let has_timed_out = Duration::from_millis(clock::now_ms().saturating_sub(since_ms)) >= target.deployment.timeout;
-    for unit in units {
-        let status = systemctl::show(unit).await.ok()?;
+    let mut units = members::show(units).await.ok()?;
+    // A target, or a unit that has yet to begin, only waits for the culprit.
+    units.sort_by_key(|(_, status)| !status.has_process || (status.has_job && status.has_ended()));
+
+    for (unit, status) in &units {
         if has_timed_out && status.active == "deactivating" {
             return Some(Fault::new(
                 step,
-                &format!("{unit} is still stopping; raise `timeout`, or lower its TimeoutStopSec"),
+                &format!("{unit} is still stopping; give it a finite TimeoutStopSec, such as 15"),
             ));
         }
-        if !status.is_active()
-            && let Some(cause) = journal::cause(target, unit, "", since_ms).await
-        {
+        if status.is_active() {
+            continue;
+        }
+
+        let cause = journal::cause(target, unit, since_ms, None).await;
+        if let Some(reason) = describe_hanging_start(status) {
+            let message =
+                format!("{unit} has Type={}, but its program {reason}\n{}", status.kind, cause.unwrap_or_default());
+            return Some(Fault::new(step, message.trim_end()));
+        }
+        if let Some(cause) = cause {
             return Some(Fault::new(step, &format!("{unit} failed to start: {cause}")));
         }
     }

@@ -20,6 +20,9 @@ use crate::hook::Step;
 
 /// The budget of a fleet configuration. A server renews it while the machine's services wait for their slots.
 const CONFIGURATION_BUDGET: Duration = Duration::from_mins(10);
+const DRAIN_WAIT: Duration = Duration::from_secs(30);
+/// All new clients wait for as long, and repeat their SYN ever more rarely.
+const DELAYING_DRAIN_WAIT: Duration = Duration::from_secs(10);
 
 /// A deployment with the settings that [`Deployment`] has no field for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct Target {
     pub shared: Vec<SharedPath>,
     /// Whether nothing writes to the releases, which may then share their files.
     pub has_hard_links: bool,
+    /// Whether a swap leaves the times of the files alone, because `check` has recorded them.
+    pub keeps_times: bool,
     /// Succeeds while the service works.
     pub health: Option<HealthCheck>,
     /// Succeeds while the load balancer would send requests to the machine.
@@ -74,6 +79,7 @@ impl From<Deployment> for Target {
             deployment,
             shared: Vec::new(),
             has_hard_links: false,
+            keeps_times: false,
             health: None,
             ready: None,
             drain: None,
@@ -146,7 +152,7 @@ impl Target {
     }
 
     /// Returns whether one is the other's name at its former path.
-    pub(super) fn is_twin_of(&self, other: &Self) -> bool {
+    pub(super) fn is_other_path_of(&self, other: &Self) -> bool {
         let removals = [self.removal, other.removal];
         self.name() == other.name() && removals.contains(&None) && removals.contains(&Some(Removal::Moved))
     }
@@ -157,7 +163,7 @@ impl Target {
         let can_run = self.lacks().is_none() && other.lacks().is_none();
         let is_equal = |own: &Option<Program>, other: &Option<Program>| can_run && own.is_some() && own == other;
         self.is_declared_with(other)
-            || self.is_twin_of(other)
+            || self.is_other_path_of(other)
             || is_equal(&self.deployment.reload, &other.deployment.reload)
             || is_equal(&self.drain, &other.drain)
             || (can_run && self.systemd.units.iter().any(|unit| other.systemd.units.contains(unit)))
@@ -204,7 +210,12 @@ impl Target {
     }
 
     pub(super) fn has_health(&self) -> bool {
-        self.health.is_some() || self.ready.is_some() || self.has_units() || self.source == Source::ConfigFrom
+        self.has_probe() || self.has_units()
+    }
+
+    /// Returns whether anything but its units shows that it works.
+    pub(super) fn has_probe(&self) -> bool {
+        self.health.is_some() || self.ready.is_some() || self.source == Source::ConfigFrom
     }
 
     pub(super) fn has_units(&self) -> bool {
@@ -240,6 +251,12 @@ impl Target {
         if self.has_units() { serde_json::json!([checks, self.systemd.units]) } else { checks }
     }
 
+    /// Returns how long its port drain waits for open connections.
+    pub fn connection_wait(&self) -> Option<Duration> {
+        let usual = if self.systemd.drain?.delays { DELAYING_DRAIN_WAIT } else { DRAIN_WAIT };
+        Some(self.systemd.drain_wait.unwrap_or(usual.min(self.deployment.timeout)))
+    }
+
     /// Returns the longest time that the commands of one change may take, apart from the soak.
     pub(super) fn budget_ms(&self) -> u64 {
         if self.source == Source::ConfigFrom {
@@ -249,7 +266,8 @@ impl Target {
         let commands = steps.into_iter().filter_map(|step| self.program(step)).count() as u64;
         let checks = u64::from(self.health.is_some() || self.has_units()) + u64::from(self.ready.is_some());
         // The last health check may begin just before the start-up deadline.
-        millis(self.deployment.timeout).saturating_mul(commands + 2 * checks)
+        let wait_ms = self.connection_wait().map_or(0, millis);
+        millis(self.deployment.timeout).saturating_mul(commands + 2 * checks).saturating_add(wait_ms)
     }
 }
 

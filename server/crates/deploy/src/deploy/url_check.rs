@@ -7,15 +7,66 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_control::wire::known::UrlOptions;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::{HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{Client, StatusCode};
+use reqwest::{Client, Response, StatusCode, Url};
+use tokio::net::lookup_host;
 
 /// The rest of a longer response is not read.
 const MAX_BODY_BYTES: usize = 1 << 20;
 
+#[derive(Debug)]
+pub(super) struct UrlCheck {
+    client: Client,
+    url: Url,
+    /// An HTTPS URL with the name of its `Host` header, by which servers such as Caddy select their certificate.
+    named: Option<Url>,
+}
+
+/// Resolves every name to the host of the check's own URL.
+#[derive(Debug)]
+struct OwnHost(String);
+
+impl Resolve for OwnHost {
+    fn resolve(&self, _name: Name) -> Resolving {
+        let host = self.0.clone();
+        Box::pin(async move { Ok(Box::new(lookup_host((host, 0)).await?) as Addrs) })
+    }
+}
+
+impl UrlCheck {
+    pub(super) fn new(url: &str, options: &UrlOptions) -> Result<Self, String> {
+        let url = Url::parse(url).map_err(|error| format!("invalid URL: {error}"))?;
+        Ok(Self { client: client(&url, options)?, named: with_tls_name(&url, options), url })
+    }
+
+    pub(super) async fn run(&self, timeout: Duration) -> Result<(), Failure> {
+        let send = |url: &Url| self.client.get(url.clone()).timeout(timeout).send();
+        let mut result = send(self.named.as_ref().unwrap_or(&self.url)).await;
+
+        // The certificate may be for the URL's own host instead, or the name may lead to another backend.
+        let is_refused = result.as_ref().map_or_else(|error| !error.is_timeout(), |it| it.status().is_client_error());
+        if self.named.is_some()
+            && is_refused
+            && let Ok(response) = send(&self.url).await
+            && (result.is_err() || response.status().is_success())
+        {
+            result = Ok(response);
+        }
+        judge(&self.url, result, timeout).await
+    }
+}
+
+fn with_tls_name(url: &Url, options: &UrlOptions) -> Option<Url> {
+    let host = Url::parse(&format!("https://{}", options.headers.get("host")?)).ok()?;
+    let mut named = url.clone();
+    named.set_host(Some(host.domain()?)).ok()?;
+    (url.scheme() == "https" && named != *url).then_some(named)
+}
+
 /// Each request has its own connection, because an idle one may lead to a worker of the previous release.
-pub(super) fn client(url: &str, options: &UrlOptions) -> Result<Client, String> {
+fn client(url: &Url, options: &UrlOptions) -> Result<Client, String> {
     let header = |(name, value): (&String, &String)| {
         let mut value = HeaderValue::from_str(value).ok()?;
         value.set_sensitive(true);
@@ -24,10 +75,11 @@ pub(super) fn client(url: &str, options: &UrlOptions) -> Result<Client, String> 
     let headers = options.headers.iter().map(header).collect::<Option<_>>().ok_or("a header is invalid")?;
 
     let builder = Client::builder().no_proxy().redirect(Policy::none()).pool_max_idle_per_host(0);
+    let builder = builder.dns_resolver(OwnHost(host_of(url).to_owned()));
     let builder = builder.default_headers(headers).tls_danger_accept_invalid_certs(options.skips_verification);
     // Plain HTTP must work on a machine without system CA certificates.
     let builder =
-        if url.starts_with("https:") && !options.skips_verification { builder } else { builder.tls_certs_only([]) };
+        if url.scheme() == "https" && !options.skips_verification { builder } else { builder.tls_certs_only([]) };
     builder.build().map_err(|error| format!("failed to create an HTTP client: {}", explain(&error)))
 }
 
@@ -45,20 +97,25 @@ impl From<String> for Failure {
     }
 }
 
-pub(super) async fn run(client: &Client, url: &str, timeout: Duration) -> Result<(), Failure> {
-    let request = client.get(url).timeout(timeout).build().map_err(|error| error.without_url().to_string())?;
-    let place = request.url().origin().ascii_serialization() + request.url().path();
-    let host = request.url().host_str().unwrap_or_default();
-    let is_local =
-        host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|it: IpAddr| it.is_loopback());
+/// Leaves out the brackets of an IPv6 address.
+fn host_of(url: &Url) -> &str {
+    url.host_str().unwrap_or_default().trim_matches(['[', ']'])
+}
 
-    let mut response = match client.execute(request).await {
+async fn judge(url: &Url, result: reqwest::Result<Response>, timeout: Duration) -> Result<(), Failure> {
+    let place = url.origin().ascii_serialization() + url.path();
+    let host = host_of(url);
+    let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+
+    let mut response = match result {
         Ok(response) => response,
         Err(error) if error.is_timeout() => return Err(format!("{place} did not respond within {timeout:?}").into()),
         Err(error) => {
             let (cause, kind) = root_cause(error);
             let remedy = if cause.contains("invalid peer certificate") {
                 "; to accept it, set `verify = false` beside `url`"
+            } else if cause.contains("received fatal alert") {
+                r#"; if it selects its certificate by name, set `headers = { Host = "NAME" }` beside `url`"#
             } else {
                 ""
             };
@@ -128,8 +185,8 @@ mod tests {
             }
         });
         let url = format!("http://user:password@{address}/healthz?token=secret");
-        let client = client(&url, &UrlOptions::default()).unwrap();
-        let check = || run(&client, &url, Duration::from_mins(1));
+        let url_check = UrlCheck::new(&url, &UrlOptions::default()).unwrap();
+        let check = || url_check.run(Duration::from_mins(1));
         assert_eq!(
             check().await,
             Err(format!("http://{address}/healthz responded with 302 Found{}", remedy(StatusCode::FOUND)).into())

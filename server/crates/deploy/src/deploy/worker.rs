@@ -13,6 +13,7 @@ use grapevine_control::wire::slot::ServiceReport;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
 use parking_lot::Mutex;
+use shared::gossip::runtime::millis;
 use shared::rng::Rng;
 use shared::wire::deployment::Release;
 use tokio::time::{sleep, timeout};
@@ -28,11 +29,14 @@ use crate::deploy::systemd::watch::Watch;
 use crate::deploy::systemd::{self, Supervisor};
 use crate::deploy::target::{HealthCheck, Source, Target};
 use crate::deploy::unpack::{Terms, Unpacked};
+use crate::deploy::url_check::UrlCheck;
 use crate::deploy::{Deployer, Program, seeds, symlinks, url_check};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// Bounds a command whose `timeout` the supervisor enforces.
+const LONGEST_STOP: Duration = Duration::from_hours(24);
 
 #[derive(Debug)]
 struct Worker {
@@ -41,8 +45,8 @@ struct Worker {
     target: Arc<Target>,
     /// Shared by the whole service.
     watch: Arc<Watch>,
-    health_client: OnceLock<Result<reqwest::Client, String>>,
-    ready_client: OnceLock<Result<reqwest::Client, String>>,
+    health_check: OnceLock<Result<UrlCheck, String>>,
+    ready_check: OnceLock<Result<UrlCheck, String>>,
     /// Opened on first use, and then kept for its lock.
     releases: Mutex<Option<Arc<Releases>>>,
 }
@@ -51,9 +55,8 @@ struct Worker {
 pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>, Option<Report>)>) {
     let shutdown = deployer.tasks.token().clone();
     let indices: Vec<_> = slots.iter().map(|(index, ..)| *index).collect();
-    if let Some((index, ..)) = slots.iter().find(|(_, target, _)| target.lacks().is_some()) {
-        let is_outdated = |this: &Deployer| this.statuses.lock().slots.get(index).is_none_or(|slot| slot.is_outdated);
-        if shutdown.run_until_cancelled(deployer.wait_until(is_outdated)).await.is_some() {
+    if let Some(reason) = slots.iter().find_map(|(_, target, _)| target.lacks()) {
+        if shutdown.run_until_cancelled(deployer.await_lack(&indices, reason)).await.is_some() {
             deployer.end(&indices, &[]);
         }
         return;
@@ -65,8 +68,8 @@ pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>,
             index,
             target: Arc::clone(&target),
             watch: Arc::clone(&watch),
-            health_client: OnceLock::new(),
-            ready_client: OnceLock::new(),
+            health_check: OnceLock::new(),
+            ready_check: OnceLock::new(),
             releases: Mutex::default(),
         };
         Member::new(worker, target, former)
@@ -157,6 +160,7 @@ impl Worker {
         &self,
         step: Step,
         release: &Release,
+        limit: Duration,
         cancel: impl Future<Output = ()> + Send,
     ) -> Result<(), Fault> {
         let deployment = &self.target.deployment;
@@ -165,12 +169,9 @@ impl Worker {
             let content = self.releases().map_err(|message| fault(message.into()))?.content_path(release);
             Some(self.deployer.run_built_in(self.index, step, content).err_into().boxed())
         } else if let Some(HealthCheck::Url(url, options)) = self.target.probe(step) {
-            let client = if step == Step::Ready { &self.ready_client } else { &self.health_client };
-            let client = client
-                .get_or_init(|| url_check::client(url, options))
-                .as_ref()
-                .map_err(|it| fault(it.clone().into()))?;
-            Some(url_check::run(client, url, deployment.timeout).boxed())
+            let check = if step == Step::Ready { &self.ready_check } else { &self.health_check };
+            let check = check.get_or_init(|| UrlCheck::new(url, options));
+            Some(check.as_ref().map_err(|it| fault(it.clone().into()))?.run(deployment.timeout).boxed())
         } else {
             None
         };
@@ -190,7 +191,7 @@ impl Worker {
             path: releases.content_path(release),
             content: release.content,
         };
-        let hook = Hook { path: path.clone(), limit: deployment.timeout };
+        let hook = Hook { path: path.clone(), limit };
         let dir = releases.dir(release);
         hook.run_step(step, &dir, args, &releases.command_marker(), &details, cancel).await.map_err(|failure| {
             let failure = failure.relative_to(&dir);
@@ -213,7 +214,12 @@ impl Host for Worker {
     fn wanted(&self) -> Wanted {
         let candidates = self.deployer.candidates.lock();
         let statuses = self.deployer.statuses.lock();
-        Wanted { is_stopping: self.deployer.tasks.token().is_cancelled(), ..statuses.wanted(self.index, &candidates) }
+        Wanted {
+            stop_ms: millis(self.watch.stop_limit(&self.target)),
+            lacks_process: self.watch.is_blind(),
+            is_stopping: self.deployer.tasks.token().is_cancelled(),
+            ..statuses.wanted(self.index, &candidates)
+        }
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {
@@ -357,7 +363,14 @@ impl Host for Worker {
         let dir = || Ok(self.releases()?.dir(release));
         let warn = |subject, text| self.deployer.report_warning(&self.target, subject, text);
         let supervisor = Supervisor { target: &self.target, watch: &self.watch, warn: &warn };
-        supervisor.surround(step, dir, self.run_as_defined(step, release, cancel).boxed()).boxed().await
+        let limit = if supervisor.stops_units(step) { LONGEST_STOP } else { Duration::ZERO };
+        let command = self.run_as_defined(step, release, limit + self.target.deployment.timeout, cancel);
+        supervisor.surround(step, dir, command.boxed()).boxed().await
+    }
+
+    async fn await_connections(&self, hurry: impl Future<Output = ()> + Send) {
+        let warn = |subject, text| self.deployer.report_warning(&self.target, subject, text);
+        Supervisor { target: &self.target, watch: &self.watch, warn: &warn }.await_connections(hurry).await;
     }
 }
 
@@ -379,7 +392,7 @@ fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> R
         Task::Swap(Some(release)) => {
             // A full disk must not prevent a revert.
             drop(releases.expose(&release));
-            releases.swap_with_new_times(&release)
+            if target.keeps_times { releases.swap(&release) } else { releases.swap_with_new_times(&release) }
         }
         Task::Swap(None) => releases.unlink(),
         Task::Prune(prepared) => releases.prune(prepared.as_ref()),

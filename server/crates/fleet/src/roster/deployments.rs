@@ -12,7 +12,7 @@ use grapevine_storage::store::deployments::DeploymentChanges;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::fleet::RolloutCounts;
-use shared::wire::status::{FileReport, MAX_DEPLOYMENTS, NameKey, Phase};
+use shared::wire::status::{FileReport, MAX_DEPLOYMENTS, NameKey, Phase, Revision};
 
 use crate::delivery::{Delivery, LegacyProbes};
 use crate::machine::Machine;
@@ -214,12 +214,33 @@ impl Roster {
             // A machine that runs the version may be repairing its blob.
             let has_result = matches!(machine.files.phase(position), Some(Phase::Done | Phase::ExportFailed))
                 || machine.live.get(&record.id).is_some_and(|live| live.contains(&record.version));
-            let Some(open) = machine.connection.as_mut().filter(|_| has_result) else { continue };
-            // If the queue is full, the machine keeps its present result.
-            if open.request(ToMachine::Retry { file: record.id.clone(), revision }) {
-                open.retrying.insert(record.id.clone());
+            if has_result && machine.request_retry(&record.id, revision) {
                 self.stale.insert(*id);
             }
         }
+    }
+
+    /// Asks one machine to try the latest versions again that have failed there.
+    pub(crate) fn retry_failures(&mut self, id: PeerId) {
+        self.refresh_standings();
+        let Some(machine) = self.machines.get_mut(&id) else { return };
+        for latest in machine.standings.failed.clone().into_iter().filter_map(|position| self.index.latest_at(position))
+        {
+            if machine.deploys(latest.owner.as_ref(), &latest.name)
+                && machine.request_retry(&latest.file, Revision::of(latest))
+            {
+                self.stale.insert(id);
+            }
+        }
+    }
+}
+
+impl Machine {
+    /// Returns `false` if the machine is offline or its queue is full. It then keeps its present result.
+    fn request_retry(&mut self, file: &FileId, revision: Revision) -> bool {
+        let Some(open) = &mut self.connection else { return false };
+        let is_sent = open.request(ToMachine::Retry { file: file.clone(), revision });
+        open.retrying.extend(is_sent.then(|| file.clone()));
+        is_sent
     }
 }

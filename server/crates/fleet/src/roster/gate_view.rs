@@ -97,7 +97,7 @@ impl Roster {
         let records = self.machines.values().flat_map(|machine| machine.records.values());
         view.configurations = records.filter(|it| it.is_configuration()).map(|it| it.name).collect();
         let rejected = view.configurations.iter().copied().filter(|name| self.rejecter(*name).is_some()).collect();
-        for (id, machine) in &self.machines {
+        for (id, machine) in self.listed() {
             let seen = Seen {
                 name: machine.name.clone(),
                 zone: machine.zone.clone(),
@@ -167,7 +167,7 @@ impl Roster {
                 passes: passing.and_then(|record| record.candidate()?.rollout),
                 condition: if passing.is_some() { Condition::Passing } else { unless_passing },
                 course: record.map_or(Course::Tried, |record| self.course(machine, record, file)),
-                is_applying: record.is_some_and(|it| it.activity != Activity::Idle && it.is_configuration()),
+                is_applying: record.is_some_and(DeploymentReport::is_applying),
             };
             seen.online.insert(*id, observation);
         }

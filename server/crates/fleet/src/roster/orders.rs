@@ -4,9 +4,10 @@ use grapevine_base::clock;
 use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::order::{DrainOut, DrainState, StandingOrders};
-use grapevine_control::wire::slot::{Cause, Maintenance, ServiceReport, SlotReport};
+use grapevine_control::wire::slot::{Cause, Maintenance, NameReport, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::HoldMark;
+use grapevine_control::wire::urgency::Urgent;
 use grapevine_control::wire::wait::{Wait, Waiter};
 use shared::ids::{PeerId, Version};
 use shared::wire::status::NameKey;
@@ -30,12 +31,17 @@ impl Machine {
     }
 
     pub(crate) fn drain_mark(&self) -> HoldMark {
-        self.service_reports().map(|service| service.drain).fold(self.drain.mark, HoldMark::max)
+        self.slot_index.drain.max(self.drain.mark)
     }
 
     /// Returns whether an operator has ordered its drain. A peer that has been downgraded ignores that.
     pub(crate) fn is_draining(&self) -> bool {
         self.drain_mark().is_held && self.can(Ability::ObeysOrders)
+    }
+
+    /// Returns whether it may have a port drain, as peers do since Grapevine 0.6.0, which `--now` does not shorten.
+    pub(crate) fn ignores_urgency(&self) -> bool {
+        self.trials().is_some() && !self.is_held() && self.can(Ability::ObeysOrders) && !self.can(Ability::Hurries)
     }
 
     /// Returns whether it asks for the slots of an operator's drain, and so for no other change.
@@ -45,7 +51,7 @@ impl Machine {
 
     /// Returns what it asks a slot for, in the service of `name`.
     pub(crate) fn waiter(&self, name: NameKey) -> Waiter {
-        let wants = self.service_reports().filter(|it| it.has(name)).flat_map(|it| &it.names).filter_map(|it| it.wants);
+        let wants = self.reports_on(name).flat_map(|(service, _)| &service.names).filter_map(|it| it.wants);
         let is_order = wants.map(|it| matches!(it.cause, Cause::Order(_) | Cause::Drain)).min() == Some(true);
         if is_order { Waiter::Order } else { Waiter::Release }
     }
@@ -57,7 +63,7 @@ impl Machine {
 
     /// Returns whether the service of `name` has begun the drain that an operator has ordered.
     pub(crate) fn is_in_maintenance(&self, name: NameKey) -> bool {
-        let is_reported = || self.service_reports().any(|it| it.has(name) && it.maintenance.is_active());
+        let is_reported = || self.reports_on(name).any(|(service, _)| service.maintenance.is_active());
         self.is_draining() && (is_reported() || (self.slots.is_none() && self.is_drained(name)))
     }
 
@@ -104,10 +110,15 @@ impl Roster {
     pub(super) fn set_slots(&mut self, id: PeerId, report: SlotReport) {
         let Some(machine) = self.machines.get_mut(&id) else { return };
         let before = machine.drain();
-        machine.slots = Some(report.into());
+        let is_news = |name: &&NameReport| machine.reports_on(name.name).all(|(_, known)| known.vitals != name.vitals);
+        let changed: Vec<_> =
+            report.services.iter().flat_map(|it| &it.names).filter(is_news).map(|it| it.name).collect();
+        machine.set_slots(Some(report));
+
         if machine.drain() != before {
             self.announce_drain(id);
         }
+        changed.into_iter().filter_map(|name| self.file_of(name)).for_each(|file| self.announce_progress(file));
     }
 
     fn announce_drain(&mut self, id: PeerId) {
@@ -143,6 +154,24 @@ impl Roster {
                 if let Some(told) = open.send_if(lacks, || ToMachine::Restart(service.clone(), counter)) {
                     told.told_restarts.insert(service.clone(), counter);
                 }
+            }
+        }
+    }
+
+    /// Tells each machine which changes of its names and services `--now` covers.
+    pub(crate) fn announce_urgent(&mut self, all: &[Urgent]) {
+        for machine in self.machines.values_mut() {
+            let is_own = |urgent: &&Urgent| match urgent {
+                Urgent::Version(name, _) | Urgent::Abort(name, _) => machine.info.deployments.contains(name),
+                Urgent::Restart(service, _) => machine.service_reports().any(|it| it.declared.contains(service)),
+            };
+            let mut due: Vec<_> = all.iter().filter(is_own).cloned().collect();
+
+            let Some(open) = &mut machine.connection else { continue };
+            let Some(trials) = &open.trials else { continue };
+            due.retain(|it| trials.told_urgent.contains(it) || open.request(ToMachine::Urgent(it.clone())));
+            if let Some(trials) = &mut open.trials {
+                trials.told_urgent = due;
             }
         }
     }

@@ -4,9 +4,13 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
+use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState, TrialOut};
 use grapevine_control::wire::rollout::{Rollout, State, Trial};
 use grapevine_control::wire::service::Presence;
+use grapevine_control::wire::service_status::ServiceGroup;
 use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
 use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::releases::Release;
@@ -15,10 +19,12 @@ use shared::ids::PeerId;
 use shared::wire::status::NameKey;
 
 use crate::LegacyProbes;
-use crate::delivery::Delivery;
+use crate::delivery::{Delivery, Judged};
+use crate::instance::Instance;
 use crate::machine::Machine;
 use crate::roster::Roster;
 use crate::roster::services::Declared;
+use crate::roster::survey::Survey;
 
 /// The machines to describe in full.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +38,7 @@ pub enum Listed {
 #[derive(Debug, Default)]
 pub struct Listing {
     pub verdict: Verdict,
+    pub facts: FleetFacts,
     pub counts: BTreeMap<ReleaseState, u32>,
     pub drifted: u32,
     pub unstarted: u32,
@@ -39,23 +46,19 @@ pub struct Listing {
     pub held: Vec<String>,
     /// The machines that never ask for a turn.
     pub old: Vec<String>,
+    pub unhurried: Vec<String>,
+    pub groups: Vec<ServiceGroup>,
     pub declared: Declared,
     pub machines: Vec<ReleaseMachine>,
 }
 
-/// One machine's state for one name.
-#[derive(Clone, Copy)]
-pub(super) struct Judged<'a> {
-    pub(super) id: &'a PeerId,
-    pub(super) machine: &'a Machine,
-    pub(super) state: ReleaseState,
-    pub(super) verdict: VerdictState,
-}
-
 impl Machine {
-    /// Returns the names that the service of `name` lacks for its first start.
-    pub(super) fn missing(&self, name: NameKey) -> impl Iterator<Item = &String> {
-        let own = self.records.get(&name).filter(|it| it.has(Presence::Incomplete));
+    /// Returns the names that the service of `record` lacks for its first start.
+    pub(super) fn missing<'a>(&'a self, record: &'a DeploymentReport) -> impl Iterator<Item = &'a String> {
+        // No push would help a machine that lacks a program.
+        let is_misconfigured =
+            || self.has_condition(ConditionCode::ConfigInvalid) && self.reports_on(record.name).next().is_none();
+        let own = (record.has(Presence::Incomplete) && !is_misconfigured()).then_some(record);
         let group = own.into_iter().flat_map(|own| self.records.values().filter(|it| own.is_grouped_with(it)));
         let is_unlinked = |name: &NameKey| self.records.get(name).is_some_and(|it| it.runs.is_none());
 
@@ -67,12 +70,9 @@ impl Machine {
 }
 
 impl Roster {
-    pub(super) fn judge_machines(&self, base: &Delivery<'_>, release: &Release) -> Vec<Judged<'_>> {
+    fn judge_machines(&self, base: &Delivery<'_>, release: &Release) -> Vec<Judged<'_>> {
         let deploying = self.machines.iter().filter(|(_, machine)| base.is_deployed_by(machine));
-        let judge = |(id, machine)| {
-            base.judge(id, machine, release).map(|(state, verdict)| Judged { id, machine, state, verdict })
-        };
-        deploying.filter_map(judge).collect()
+        deploying.filter_map(|(id, machine)| base.judge(*id, machine, release)).collect()
     }
 
     /// Returns the state of a name's rollout, and who blocks its trials.
@@ -90,7 +90,7 @@ impl Roster {
         })
     }
 
-    pub(super) fn verdict(&self, base: &Delivery<'_>, release: &Release, rows: &[Judged<'_>]) -> Verdict {
+    fn verdict(&self, base: &Delivery<'_>, release: &Release, rows: &[Judged<'_>]) -> Verdict {
         let key = name_key(&release.latest.owner, &release.latest.name);
         let (rollout, stall) = self.judge_rollout(release).unzip();
         let mut verdict = Verdict::new(rows.iter().map(|it| (it.verdict, it.machine.is_held())), rollout);
@@ -98,15 +98,16 @@ impl Roster {
         let worst = verdict.counts.keys().next().filter(|state| **state < VerdictState::Live);
         let first = rows.iter().filter(|it| Some(&it.verdict) == worst).min_by_key(|it| natural(&it.machine.name));
         verdict.machine = first.map(|it| Concerned {
-            id: *it.id,
+            id: it.id,
             name: it.machine.name.clone(),
-            detail: base.explain(it.id, it.machine, release.rollout.as_ref(), (it.state, it.verdict)),
+            detail: base.explain(&it.id, it.machine, release.rollout.as_ref(), (it.state, it.verdict)),
         });
 
         let machines = || rows.iter().map(|it| it.machine).filter(|machine| !machine.is_held());
         let runs = machines().filter_map(|it| it.records.get(&key)?.runs.as_ref());
         verdict.versions = runs.filter(|it| it.rollout.is_none()).map(|it| it.version.0).collect();
-        verdict.missing = machines().flat_map(|it| it.missing(key)).cloned().collect();
+        verdict.missing =
+            machines().filter_map(|it| Some(it.missing(it.records.get(&key)?))).flatten().cloned().collect();
         verdict.wait =
             machines().filter_map(|it| it.wait(key)).filter(|it| it.is_blocked()).max().cloned().max(stall.flatten());
         verdict
@@ -131,7 +132,20 @@ impl Roster {
             listing.drifted += u32::from(drift(machine).is_some());
             listing.unstarted += u32::from(machine.records.get(&key).is_some_and(|it| it.has(Presence::Incomplete)));
             listing.old.extend(machine.is_old().then(|| machine.name.clone()));
+            listing.unhurried.extend(machine.ignores_urgency().then(|| machine.name.clone()));
         }
+
+        listing.declared = self.declared(key);
+        if matches!(listed, Listed::All) {
+            listing.groups = self.differing_groups(&listing.declared.names);
+        }
+
+        let mut survey = Survey::new(self, rows.iter().map(|it| Instance::of_name(it.id, it.machine, key)));
+        survey.add_releases(key, &format!("{}/{}", latest.owner, latest.name), Some(release));
+        survey.add_change(&base, release, &rows, true);
+        let restart = listing.declared.names.iter().filter_map(|it| Some((*self.restarts.get(it)?, it.as_str()))).max();
+        listing.facts = survey.summary(restart, listing.verdict.missing.clone());
+
         let forecast = match staged {
             Some(staged) if !matches!(listed, Listed::Worst) => {
                 staged.stages_by_machine(listing.counts.values().map(|count| *count as usize).sum())
@@ -139,14 +153,14 @@ impl Roster {
             Some(_) | None => BTreeMap::new(),
         };
         match listed {
-            Listed::All => rows.sort_unstable_by_key(|it| (it.state, &it.machine.name)),
-            Listed::Only(wanted) => rows.retain(|it| *it.id == wanted),
+            Listed::All => rows.sort_by_cached_key(|it| (it.state, natural(&it.machine.name))),
+            Listed::Only(wanted) => rows.retain(|it| it.id == wanted),
             Listed::Worst => {
                 rows.retain(|it| matches!(it.state, ReleaseState::Failed | ReleaseState::Offline));
-                rows = Vec::from_iter(rows.into_iter().min_by_key(|it| (it.state, &it.machine.name)));
+                rows = Vec::from_iter(rows.into_iter().min_by_key(|it| (it.state, natural(&it.machine.name))));
             }
         }
-        let describe = |Judged { id, machine, state, verdict }: Judged<'_>| {
+        let describe = |Judged { ref id, machine, state, verdict }: Judged<'_>| {
             let trial = staged.and_then(|staged| staged.trials.get(id));
             let failure = trial.and_then(Trial::failure);
             let is_granted = trial.is_some_and(|trial| trial.attempt > 0);
@@ -157,6 +171,7 @@ impl Roster {
                 name: machine.name.clone(),
                 state,
                 verdict,
+                facts: survey.facts_of(id),
                 held: machine.is_held(),
                 live_version: base.current_version(machine).map(|version| version.0),
                 runs_candidate: machine.records.get(&key).is_some_and(|record| record.candidate().is_some()),
@@ -169,7 +184,7 @@ impl Roster {
                 zone: machine.zone.clone(),
             }
         };
-        Listing { machines: rows.into_iter().map(describe).collect(), declared: self.declared(key), ..listing }
+        Listing { machines: rows.into_iter().map(describe).collect(), ..listing }
     }
 
     /// Returns the state of each machine to which a rollout matters.

@@ -68,7 +68,7 @@ impl Roster {
         let is_new = machine.source == MachineSource::Unreported;
         machine.source = if remote.is_some() { MachineSource::Remote } else { MachineSource::Local };
         machine.member = member;
-        machine.slots = None;
+        machine.set_slots(None);
         machine.set_state(MachineState::Online);
         machine.connection = Some(Connected {
             number: ticket.number,

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
-use grapevine_control::wire::ability::Ability;
-use grapevine_control::wire::deploy_report::{DeploymentReport, Health};
+use grapevine_control::wire::deploy_report::DeploymentReport;
+use grapevine_control::wire::facts::MachineFacts;
 use grapevine_control::wire::service::Presence;
 use grapevine_control::wire::service_status::{RestartState, ServiceMachine, ServiceName, ServiceStatus};
 use grapevine_control::wire::slot::{NameReport, ServiceReport};
 use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
+use grapevine_control::wire::vitals::Check;
 use grapevine_storage::store::releases::Release;
 use shared::format::natural;
 use shared::ids::PeerId;
@@ -17,8 +18,10 @@ use shared::wire::fleet::MachineState;
 use shared::wire::status::NameKey;
 
 use crate::LegacyProbes;
+use crate::instance::{Instance, is_in};
 use crate::machine::{Machine, running};
 use crate::roster::Roster;
+use crate::roster::survey::{SHADOWED, Survey};
 
 /// One name of a service.
 #[derive(Debug)]
@@ -30,8 +33,11 @@ pub struct Part {
     pub is_visible: bool,
 }
 
-fn is_in(record: &DeploymentReport, service: &str) -> bool {
-    record.memberships.iter().any(|it| it.service.as_deref() == Some(service))
+/// Whether a status lists the machines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    Summary,
+    Machines,
 }
 
 impl Machine {
@@ -43,6 +49,12 @@ impl Machine {
         self.records.get(&name).is_some_and(|record| is_in(record, service))
     }
 
+    /// Returns whether a check of the name fails in another service.
+    fn is_ill_elsewhere(&self, service: &str, name: NameKey) -> bool {
+        let others = self.reports_on(name).filter(|(other, _)| other.declared.iter().all(|name| name != service));
+        others.filter_map(|(_, it)| it.vitals.as_ref()).any(|vitals| vitals.check == Check::Failed)
+    }
+
     pub(crate) fn reports_of(&self, service: &str) -> impl Iterator<Item = (&ServiceReport, &NameReport)> {
         let reports = self.service_reports().filter(move |it| it.declared.iter().any(|name| name == service));
         let names = reports.flat_map(|report| report.names.iter().map(move |name| (report, name)));
@@ -50,40 +62,7 @@ impl Machine {
     }
 }
 
-/// A service on one machine. Its records are looked up once, because the machine may have hundreds of others.
-struct Instance<'a> {
-    id: PeerId,
-    machine: &'a Machine,
-    service: &'a str,
-    records: Vec<&'a DeploymentReport>,
-}
-
 impl Instance<'_> {
-    fn is_healthy(&self) -> Option<bool> {
-        let running = self.records.iter().filter(|it| it.runs.is_some() && !it.has(Presence::Incomplete));
-        let worst = running.map(|record| &record.health).max()?;
-        (self.machine.is_online() && *worst != Health::Unknown).then_some(*worst == Health::Passed)
-    }
-
-    /// Returns `None` if the restart is not for this machine.
-    fn restart_state(&self, counter: u64) -> Option<RestartState> {
-        let reports: Vec<_> = self.machine.reports_of(self.service).collect();
-        let lacks_reload = reports.iter().map(|(_, it)| it.restarted).max() == Some(None);
-        if self.machine.is_held() || lacks_reload || !self.machine.can(Ability::ObeysOrders) {
-            return None;
-        }
-
-        let is_due =
-            self.machine.slots.is_none() || reports.iter().any(|(_, it)| it.restarted.is_some_and(|it| it < counter));
-        Some(match self.is_healthy() {
-            _ if is_due && reports.iter().any(|(it, _)| it.is_retry) => RestartState::Failed,
-            _ if is_due => RestartState::Waiting,
-            Some(false) => RestartState::Failed,
-            Some(true) if !reports.iter().any(|(_, it)| it.is_changing) => RestartState::Done,
-            Some(true) | None => RestartState::Restarting,
-        })
-    }
-
     /// Returns the state that it has whatever the latest versions are, which is all there is for an unpublished name.
     fn own_state(&self, restart: Option<RestartState>) -> VerdictState {
         let Self { machine, records, .. } = self;
@@ -100,17 +79,20 @@ impl Instance<'_> {
         }
     }
 
-    fn row(&self, counter: Option<u64>, visible: &BTreeSet<String>) -> ServiceMachine {
+    /// Leaves out the releases, which a summary does not need.
+    fn row(&self, counter: Option<u64>) -> ServiceMachine {
         let Self { id, machine, records, .. } = self;
         let restart = counter.and_then(|counter| self.restart_state(counter));
         ServiceMachine {
             id: *id,
             name: machine.name.clone(),
+            zone: machine.zone.clone(),
+            facts: MachineFacts::default(),
             state: self.own_state(restart),
             machine_state: machine.state,
             held: machine.is_held(),
             healthy: self.is_healthy(),
-            runs: running(records.iter().copied()).into_iter().filter(|it| visible.contains(&it.name)).collect(),
+            runs: Vec::new(),
             detail: None,
             wait: records.iter().filter_map(|it| machine.wait(it.name)).max().cloned(),
             restart,
@@ -132,26 +114,34 @@ impl Roster {
         services.into_iter().map(|(service, names)| (service.clone(), parse(names))).collect()
     }
 
-    pub(crate) fn service_status(&mut self, service: &str, parts: &[Part]) -> ServiceStatus {
+    pub(crate) fn service_status(&mut self, service: &str, parts: &[Part], detail: Detail) -> ServiceStatus {
         self.refresh_names();
         let visible: BTreeSet<_> = parts.iter().filter(|it| it.is_visible).map(|it| it.name.to_string()).collect();
         let counter = self.restarts.get(service).copied();
-        let instances = self.instances(service, parts);
-        let mut rows = instances.iter().map(|it| (it.id, it.row(counter, &visible))).collect();
-        let mut names: Vec<_> = parts.iter().map(|part| self.add_part(service, part, &mut rows)).collect();
+        let keys: Vec<_> = parts.iter().map(|part| part.name.key()).collect();
+        let hidden: Vec<_> = parts.iter().filter(|part| !part.is_visible).map(|part| part.name.key()).collect();
+        let instances = self.machines.iter().filter_map(|(id, it)| Instance::of_service(*id, it, service, &keys));
+        let mut survey = Survey::new(self, instances.map(|it| it.hiding(&hidden)));
+
+        let mut machines: Vec<_> = survey.rows.iter().map(|(it, _)| it.row(counter)).collect();
+        let mut names: Vec<_> =
+            parts.iter().map(|part| self.add_part(service, part, &mut machines, &mut survey)).collect();
         names.retain(|it| visible.contains(&it.name));
 
-        let mut machines: Vec<_> = rows.into_values().collect();
-        machines.sort_by_cached_key(|it| (it.state, natural(&it.name)));
+        let lacking = survey.rows.iter().filter_map(|(it, _)| Some(it.machine.missing(it.records.first()?))).flatten();
+        let missing: BTreeSet<_> = lacking.filter(|name| visible.contains(*name)).cloned().collect();
+        let facts = survey.summary(counter.map(|counter| (counter, service)), missing.clone());
+        let unhurried = survey.rows.iter().map(|(it, _)| it.machine).filter(|machine| machine.ignores_urgency());
+        let unhurried = Some(unhurried.map(|machine| machine.name.clone()).collect());
 
         // After an abort, the machines show whether the service works.
         let rollouts = parts.iter().filter_map(|it| self.judge_rollout(it.release.as_ref()?));
         let (rollout, stall) = rollouts.filter(|(state, _)| *state != VerdictState::Aborted).min().unzip();
-        let worst = machines.first().filter(|it| it.state < VerdictState::Live);
-        let lacking = instances.iter().filter_map(|it| Some(it.machine.missing(it.records.first()?.name))).flatten();
+        let troubled = machines.iter().filter(|it| it.state < VerdictState::Live);
+        let worst = troubled.min_by_key(|it| (it.state, natural(&it.name)));
         let verdict = Verdict {
             machine: worst.map(|it| Concerned { id: it.id, name: it.name.clone(), detail: it.detail.clone() }),
-            missing: lacking.filter(|name| visible.contains(*name)).cloned().collect(),
+            missing,
             wait: machines
                 .iter()
                 .flat_map(|it| &it.wait)
@@ -162,41 +152,75 @@ impl Roster {
             ..Verdict::new(machines.iter().map(|it| (it.state, it.held)), rollout)
         };
 
+        if detail == Detail::Summary {
+            machines.clear();
+        }
+        for (row, (instance, facts)) in machines.iter_mut().zip(survey.rows) {
+            row.facts = facts;
+            row.runs = running(instance.records.into_iter());
+            row.runs.retain(|it| visible.contains(&it.name));
+        }
+        machines.sort_by_cached_key(|it| (it.state, natural(&it.name)));
+
         let restarted_at = counter.map(clock::rfc3339);
-        ServiceStatus { name: service.to_owned(), verdict, names, restarted_at, machines }
+        ServiceStatus {
+            name: service.to_owned(),
+            verdict,
+            facts,
+            names,
+            restarted_at,
+            groups: Vec::new(),
+            unhurried,
+            machines,
+        }
     }
 
-    fn instances<'a>(&'a self, service: &'a str, parts: &[Part]) -> Vec<Instance<'a>> {
-        let keys: Vec<_> = parts.iter().map(|part| part.name.key()).collect();
-        let instance = |(id, machine): (&PeerId, &'a Machine)| {
-            let records = keys.iter().filter_map(|key| machine.records.get(key)).filter(|it| is_in(it, service));
-            Instance { id: *id, machine, service, records: records.collect() }
-        };
-        self.machines
-            .iter()
-            .map(instance)
-            .filter(|it| !it.records.is_empty() && !it.machine.facts().has_departed)
-            .collect()
-    }
-
-    /// Gives each of `rows` the state of one name, if that is the worst so far.
-    fn add_part(&self, service: &str, part: &Part, rows: &mut BTreeMap<PeerId, ServiceMachine>) -> ServiceName {
+    /// Gives each of `rows`, which are sorted by ID, the state of one name, if that is the worst so far.
+    fn add_part(
+        &self,
+        service: &str,
+        part: &Part,
+        rows: &mut [ServiceMachine],
+        survey: &mut Survey<'_>,
+    ) -> ServiceName {
         let name = part.name.to_string();
+        let key = part.name.key();
+        if part.is_visible {
+            survey.add_releases(key, &name, part.release.as_ref());
+        }
         let Some(release @ Release { latest, rollout, .. }) = &part.release else {
             return ServiceName { name, id: None, version: None, state: None };
         };
 
-        let key = part.name.key();
         let legacy = LegacyProbes::default();
         let base = self.delivery_of(latest, latest.version, &legacy);
-        let mut judged = self.judge_machines(&base, release);
-        judged.retain(|it| it.machine.has_in(service, key));
+        let deploying = || survey.rows.iter().map(|(it, _)| it).filter(|it| it.record(key).is_some());
+        let ids: Vec<_> = deploying().map(|it| it.id).collect();
+        let judged: Vec<_> = deploying().filter_map(|it| base.judge(it.id, it.machine, release)).collect();
+        survey.add_change(&base, release, &judged, part.is_visible);
 
         for it in &judged {
-            let is_worse = |row: &&mut ServiceMachine| (it.verdict, row.detail.is_some()) <= (row.state, false);
-            let Some(row) = rows.get_mut(it.id).filter(is_worse) else { continue };
+            let Some(row) = rows.binary_search_by_key(&it.id, |row| row.id).ok().and_then(|at| rows.get_mut(at)) else {
+                continue;
+            };
+            if it.verdict == VerdictState::Unhealthy
+                && row.healthy != Some(false)
+                && it.machine.is_ill_elsewhere(service, key)
+            {
+                let mut own = it.machine.reports_of(service).filter(|(_, own)| own.name == key);
+                let is_current =
+                    own.all(|(_, own)| own.live == Some(latest.version) && own.wants.is_none() && !own.is_changing);
+                if !is_current && !row.held {
+                    row.state = row.state.min(VerdictState::Changing);
+                }
+                continue;
+            }
+            if (it.verdict, row.detail.is_some()) > (row.state, false) {
+                continue;
+            }
+
             let detail = if part.is_visible {
-                base.explain(it.id, it.machine, rollout.as_ref(), (it.state, it.verdict))
+                base.explain(&it.id, it.machine, rollout.as_ref(), (it.state, it.verdict))
             } else {
                 None
             };
@@ -207,16 +231,15 @@ impl Roster {
         }
 
         // Such a machine can be healthy, but no push of this file reaches it.
-        let is_shadowed = |id: &PeerId| {
-            judged.binary_search_by_key(&id, |it| it.id).is_err()
-                && self.machines.get(id).is_some_and(|it| it.has_in(service, key))
-        };
-        for row in rows.values_mut().filter(|row| is_shadowed(&row.id)) {
+        let is_shadowed =
+            |id: &PeerId| judged.binary_search_by_key(id, |it| it.id).is_err() && ids.binary_search(id).is_ok();
+        for row in rows.iter_mut().filter(|row| is_shadowed(&row.id)) {
             row.state = VerdictState::Failed;
-            row.detail = part.is_visible.then(|| format!("{name}: it deploys another file with this name"));
+            row.detail = part.is_visible.then(|| format!("{name}: {SHADOWED}"));
         }
 
-        let state = Some(self.verdict(&base, release, &judged).state);
+        let machines = judged.iter().map(|it| (it.verdict, it.machine.is_held()));
+        let state = Some(Verdict::new(machines, self.judge_rollout(release).map(|(state, _)| state)).state);
         ServiceName { name, id: Some(latest.id.to_string()), version: Some(latest.version.0), state }
     }
 }

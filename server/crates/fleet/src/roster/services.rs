@@ -9,10 +9,11 @@ use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::service::{Presence, ServiceOut};
+use grapevine_control::wire::service_status::ServiceGroup;
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::Need;
 use grapevine_storage::store::metadata::FileRecord;
-use shared::format::{listed, printable};
+use shared::format::{listed, natural, printable};
 use shared::ids::FileId;
 use shared::wire::directory;
 use shared::wire::status::NameKey;
@@ -69,6 +70,30 @@ impl Machine {
     }
 }
 
+/// Divides the `machines` of each of `services` by the names that they deploy in it.
+pub(crate) fn groups<'a>(machines: impl Iterator<Item = &'a Machine>, services: &[String]) -> Vec<ServiceGroup> {
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for machine in machines {
+        let mut own: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (definition, membership) in
+            machine.records.values().flat_map(|it| it.definitions.iter().zip(&it.memberships))
+        {
+            if let Some(service) = membership.service.as_ref().filter(|service| services.contains(service)) {
+                own.entry(service).or_default().insert(&definition.name);
+            }
+        }
+        for group in own {
+            groups.entry(group).or_default().push(machine.name.clone());
+        }
+    }
+
+    let describe = |((service, names), mut machines): ((&String, BTreeSet<&String>), Vec<String>)| {
+        machines.sort_by_cached_key(|name| natural(name));
+        ServiceGroup { service: service.clone(), names: names.into_iter().cloned().collect(), machines }
+    };
+    groups.into_iter().map(describe).collect()
+}
+
 impl Roster {
     /// `policies` has those that operators have set.
     pub(crate) fn services(&self, policies: &BTreeMap<FileId, Policy>) -> Services {
@@ -82,6 +107,13 @@ impl Roster {
         let names: BTreeSet<_> = records.iter().flat_map(|it| &it.memberships).flat_map(|it| &it.service).collect();
         let is_configuration = records.iter().any(|record| record.is_configuration());
         Declared { names: names.into_iter().cloned().collect(), policy: declared_policy(&records), is_configuration }
+    }
+
+    /// Returns the groups of those `services` that have several.
+    pub(crate) fn differing_groups(&self, services: &[String]) -> Vec<ServiceGroup> {
+        let groups = groups(self.machines.values().filter(|it| !it.facts().has_departed), services);
+        let of_services = groups.chunk_by(|one, other| one.service == other.service);
+        of_services.filter(|groups| groups.len() > 1).flatten().cloned().collect()
     }
 
     /// Returns the oldest file with the name. Another server's unsigned file comes last, because this one's machines ignore it.
@@ -171,9 +203,6 @@ impl Roster {
             if machine.records.values().any(has_missed) {
                 note("offline since an earlier fleet configuration, so it may lack this name".to_owned(), machine);
             }
-        }
-        for machines in notes.values_mut() {
-            machines.sort();
         }
         notes.into_iter().map(|(text, machines)| printable(&format!("{}: {text}", listed(&machines)))).collect()
     }

@@ -9,12 +9,13 @@ use grapevine_base::timers::scaled;
 use grapevine_control::rollout::gate::{Findings, Ledger};
 use grapevine_control::rollout::services::Services;
 use grapevine_control::wire::ability::Ability;
-use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
+use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::halt::{Halt, HaltRemedy};
 use grapevine_control::wire::slot::{Change, Grant, Purpose, Slot};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{ENDLESS_MS, Hold, Need, PolicyRecord, TurnOrder};
 use grapevine_control::wire::wait::{Wait, WaitReason, Waiter};
+use shared::format::natural;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
@@ -31,13 +32,12 @@ const REMINDER: Duration = Duration::from_secs(10);
 impl Machine {
     /// Returns why it gets no turn for a name. A fleet configuration waits for the turns of the services that it changes.
     pub(crate) fn wait(&self, name: NameKey) -> Option<&Wait> {
-        let is_applying = |it: &DeploymentReport| it.activity != Activity::Idle && it.is_configuration();
-        let of_service =
-            if self.records.get(&name).is_some_and(is_applying) { self.waits.values().max() } else { None };
+        let is_applying = || self.records.get(&name).is_some_and(DeploymentReport::is_applying);
+        let of_service = if !self.waits.is_empty() && is_applying() { self.waits.values().max() } else { None };
         self.waits.get(&name).or(of_service).map(Arc::as_ref)
     }
 
-    fn is_told_of_policy(&self, name: NameKey) -> bool {
+    pub(super) fn is_told_of_policy(&self, name: NameKey) -> bool {
         self.trials().and_then(|trials| trials.told.get(&name)).is_some_and(|(order, ..)| order.delay_ms.is_some())
     }
 
@@ -237,19 +237,21 @@ impl Roster {
 
         let FileUpdate { version, name, owner, .. } = &**latest;
         let halt = Halt { version: version.0, machine: failed.clone(), remedy, message: String::new() };
-        let rollback = Hint::for_name("rollback", owner.as_ref().map_or("OWNER", UserId::as_str), name);
+        let rollback = Hint::rollback(owner.as_ref().map_or("OWNER", UserId::as_str), name, version.0);
         Some(Halt { message: halt.describe(rollback, Hint::client("machines hold").operand(failed)), ..halt })
     }
 
     /// Describes the held machines that deploy a name.
     pub(crate) fn held(&self, key: NameKey, file: &FileId) -> Vec<String> {
         let describe = |(_, machine): (_, &Machine)| Some(format!("{} ({})", machine.name, machine.hold()?.describe()));
-        self.deploying(key, file).filter_map(describe).collect()
+        let mut held: Vec<_> = self.deploying(key, file).filter_map(describe).collect();
+        held.sort_by_cached_key(|it| natural(it));
+        held
     }
 
     /// Adopts a stored hold, and passes it on to the machine.
     pub(crate) fn set_hold(&mut self, id: PeerId, hold: Hold) {
-        let Some(machine) = self.machines.get_mut(&id) else { return };
+        let Some(machine) = self.machines.get_mut(&id).or_else(|| self.vanished.get_mut(&id)) else { return };
         let is_news = hold.mark > machine.hold.mark;
         if is_news {
             machine.hold = hold;

@@ -139,7 +139,7 @@ pub(super) fn enable_wal(connection: &Connection) -> rusqlite::Result<()> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)
 }
 
-fn probe(connection: &Connection) -> rusqlite::Result<()> {
+pub(super) fn probe(connection: &Connection) -> rusqlite::Result<()> {
     connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_row| Ok(()))
 }
 

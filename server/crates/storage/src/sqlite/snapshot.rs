@@ -6,18 +6,25 @@ use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use crate::sqlite::DbError;
-use crate::sqlite::connections::{Access, connect_reader, quick_check, uri};
+use crate::sqlite::connections::{Access, connect, connect_reader, probe, quick_check, uri};
 
 /// A read-only connection to a database that may be in use.
 #[derive(Debug)]
 pub struct Source(Connection);
 
 impl Source {
-    /// Opens the database and its WAL. Performs blocking I/O.
+    /// Opens the database, and rolls back a commit that a crash interrupted. Performs blocking I/O.
     pub fn open(path: &Path) -> Result<Self, DbError> {
         let connection = connect_reader(path, Access::Shared)?;
-        // SQLite opens the WAL at the first read.
-        connection.query_row("SELECT count(*) FROM sqlite_schema", [], |_row| Ok(()))?;
+
+        // SQLite opens the WAL or the rollback journal at the first read.
+        match probe(&connection) {
+            // The writer was killed during a commit. Only a write connection can undo it, as the next start would.
+            Err(error) if error.sqlite_error().is_some_and(|it| it.extended_code == ffi::SQLITE_READONLY_ROLLBACK) => {
+                drop(connect(path, Access::Shared)?);
+            }
+            probed => probed?,
+        }
         Ok(Self(connection))
     }
 
@@ -37,5 +44,29 @@ impl Source {
         }
         quick_check(&copy)?;
         Ok(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn commit_that_a_crash_interrupted_is_rolled_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        let writer = Connection::open(path("live")).unwrap();
+        writer.execute_batch("CREATE TABLE t (n); INSERT INTO t VALUES (1); BEGIN; UPDATE t SET n = 2").unwrap();
+        writer.cache_flush().unwrap();
+
+        // The copies have no lock, like the files of a killed process.
+        fs::copy(path("live"), path("crashed")).unwrap();
+        fs::copy(path("live-journal"), path("crashed-journal")).unwrap();
+        fs::write(path("copy"), "").unwrap();
+
+        let copy = Source::open(&path("crashed")).unwrap().copy_to(&path("copy")).unwrap();
+        assert_eq!(copy.query_row("SELECT n FROM t", [], |row| row.get(0)), Ok(1));
     }
 }

@@ -120,8 +120,12 @@ pub enum CommitError {
     Takeover(Name),
     #[error("the name has changed in the meantime, so nothing was done; look at it again")]
     Changed,
-    #[error("the upload of {0} has expired or been replaced, so nothing was published; push the set again")]
+    #[error(
+        "the upload of {0} has expired, or another push has replaced it, so nothing was published; push the set again"
+    )]
     NotKept(String),
+    #[error("another push has replaced the upload of {0}, which must be repeated")]
+    Displaced(String),
     #[error("only some of the names could be tried in stages, so nothing was published; push the others alone first")]
     Uneven,
 }

@@ -3,6 +3,7 @@
 use grapevine_control::wire::order::{StandingOrder, StandingOrders};
 use grapevine_control::wire::set::{Tie, tie};
 use grapevine_control::wire::turn::Hold;
+use grapevine_control::wire::urgency::URGENCY_MS;
 use rusqlite::params;
 use shared::ids::{FileId, PeerId};
 
@@ -37,6 +38,18 @@ impl Store {
         Ok(self.db.write(write).await?)
     }
 
+    /// Lets `--now` cover a service's latest restart.
+    #[doc(hidden)] // internal
+    pub async fn hurry_restart(&self, service: String) -> Result<(), StoreError> {
+        let write = move |sql: &dyn Sql| {
+            let counter = load_all(sql)?.restarts.get(&service).copied().unwrap_or(0);
+            // Grapevine 0.6.0 fails on an order that it does not know, so this one has another prefix.
+            let key = format!("urgent:restart:{service}");
+            save(sql, &key, &StandingOrder::UrgentRestart(service.clone(), counter, sql.now_ms()? + URGENCY_MS))
+        };
+        Ok(self.db.write(write).await?)
+    }
+
     /// Stores `drain` with a time after its own and after that of the machine's previous one.
     #[doc(hidden)] // internal
     pub async fn order_drain(&self, machine: PeerId, mut drain: Hold) -> Result<(), StoreError> {
@@ -53,7 +66,8 @@ impl Store {
 }
 
 pub(super) fn load_all(sql: &dyn Sql) -> Result<StandingOrders, DbError> {
-    Ok(sql.all("SELECT value FROM meta WHERE key LIKE 'order:%'", &[], |row| row.json(0))?.into_iter().collect())
+    let select = "SELECT value FROM meta WHERE key LIKE 'order:%' OR key LIKE 'urgent:%'";
+    Ok(sql.all(select, &[], |row| row.json(0))?.into_iter().collect())
 }
 
 /// Ties each version of a set to the others, in the transaction that publishes them.
@@ -76,8 +90,11 @@ fn replace(sql: &dyn Sql, subject: &str, change: impl FnOnce(StandingOrders) -> 
     let key = format!("order:{subject}");
     sql.lock(format_args!("{key}"))?;
     let before = sql.optional("SELECT value FROM meta WHERE key = ?1", params![key], |row| row.json(0))?;
+    save(sql, &key, &change(before.into_iter().collect()))
+}
 
-    let json = serde_json::to_string(&change(before.into_iter().collect())).map_err(encoding_error)?;
+fn save(sql: &dyn Sql, key: &str, order: &StandingOrder) -> Result<(), DbError> {
+    let json = serde_json::to_string(order).map_err(encoding_error)?;
     sql.submit(
         "INSERT INTO meta (key, value) VALUES (?1, ?2) ON CONFLICT (key) DO UPDATE SET value = ?2",
         params![key, json],

@@ -52,7 +52,9 @@ pub(crate) async fn set_is_published_whole_or_not_at_all(backend: &impl Backend)
     park(&store, &files[..1], "new").await;
     park(&store, &files[1..], "of another job").await;
     let refused = commit(&store, "new", Staging::Bypass).await;
-    assert!(matches!(&refused, Err(CommitError::NotKept(name)) if name == "key"), "{refused:?}");
+    assert!(matches!(&refused, Err(CommitError::Displaced(name)) if name == "key"), "{refused:?}");
+    let refused = commit(&store, "of another job", Staging::Bypass).await;
+    assert!(matches!(&refused, Err(CommitError::NotKept(name)) if name == "cert"), "{refused:?}");
     assert_eq!(pending(&store).await.len(), 2);
     assert!(store.standing_orders().await.unwrap().ties.is_empty());
 

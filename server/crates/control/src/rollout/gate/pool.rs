@@ -12,7 +12,7 @@ use crate::rollout::gate::{Contact, Ledger, Seen, View, is_same_service};
 use crate::rollout::services::Pace;
 use crate::wire::policy::Policy;
 use crate::wire::slot::{Outage, Purpose, ServiceReport, Slot};
-use crate::wire::wait::{Wait, WaitReason};
+use crate::wire::wait::{Complication, Wait, WaitReason};
 
 /// The pools that one step has needed. A thousand requests usually share one.
 pub(super) struct Pools<'a> {
@@ -36,6 +36,8 @@ pub(super) struct Pool<'a> {
     changing: BTreeSet<PeerId>,
     /// Those in `busy` that an operator has drained.
     drained: BTreeSet<PeerId>,
+    /// The holders that count only because their service has the same `name`.
+    foreign: BTreeSet<PeerId>,
     /// The answer while the pool is full.
     refusal: OnceCell<Arc<Wait>>,
 }
@@ -57,6 +59,7 @@ impl<'a> Pools<'a> {
                 stuck: BTreeMap::new(),
                 changing: BTreeSet::new(),
                 drained: BTreeSet::new(),
+                foreign: BTreeSet::new(),
                 refusal: OnceCell::new(),
             };
             self.slots.iter().for_each(|slot| pool.count(self.view, slot));
@@ -78,14 +81,24 @@ impl<'a> Pools<'a> {
 
 impl Pool<'_> {
     fn count(&mut self, view: &View, slot: &Slot) {
+        let seen = view.machines.get(&slot.machine);
+        // The service may have been renamed since the grant.
+        let holds_it = |it: &ServiceReport| {
+            matches!(slot.purpose, Purpose::Turn { number, .. } if it.slot == Some(number))
+                && it.declared.iter().any(|name| self.declared.contains(name))
+        };
         let is_related = if self.declared.is_empty() || slot.declared.is_empty() {
             slot.group.contains(&self.name) || slot.names.iter().any(|name| self.reach.contains(name))
         } else {
             is_same_service(self.declared, &slot.declared)
+                || seen.is_some_and(|it| it.report.services.iter().any(holds_it))
         };
-        let seen = view.machines.get(&slot.machine);
         if !is_related || seen.is_some_and(|seen| seen.is_held) {
             return;
+        }
+
+        if !self.declared.is_empty() && !slot.declared.is_empty() && !slot.group.contains(&self.name) {
+            self.foreign.insert(slot.machine);
         }
 
         // An older report may show a failure from which the machine has recovered, before it got this slot.
@@ -151,10 +164,20 @@ impl Pool<'_> {
     fn explain(&self, view: &View, is_stuck: bool) -> Arc<Wait> {
         match self.stuck.values().map(|(reason, _)| *reason).max() {
             Some(worst) if is_stuck => {
-                view.wait(worst, self.stuck.iter().filter(|(_, it)| it.0 == worst).map(|(id, _)| id))
+                self.blocked_by(view, worst, self.stuck.iter().filter(|(_, it)| it.0 == worst).map(|(id, _)| id))
             }
-            Some(_) | None if self.drained.len() == self.busy.len() => view.wait(WaitReason::Drained, &self.drained),
+            Some(_) | None if self.drained.len() == self.busy.len() => {
+                self.blocked_by(view, WaitReason::Drained, self.drained.iter())
+            }
             Some(_) | None => view.wait(WaitReason::Limit, self.busy.keys()),
         }
+    }
+
+    fn blocked_by<'a>(&self, view: &View, reason: WaitReason, holders: impl Iterator<Item = &'a PeerId>) -> Arc<Wait> {
+        let holders: Vec<_> = holders.collect();
+        let is_foreign = holders.iter().all(|id| self.foreign.contains(id));
+        let mut wait = view.wait(reason, holders);
+        Arc::make_mut(&mut wait).complication = is_foreign.then_some(Complication::SharedServiceName);
+        wait
     }
 }

@@ -11,6 +11,7 @@ use shared::wire::status::NameKey;
 use crate::rollout::coordinator::{Condition, Course};
 use crate::rollout::gate::{Contact, Definitions, Seen, View, is_same_service};
 use crate::wire::slot::{Cause, Change, NameReport, Outage, Proof, ServiceReport};
+use crate::wire::vitals::Check;
 use crate::wire::wait::{Wait, WaitReason};
 
 /// The spreads that one step has needed.
@@ -151,12 +152,21 @@ impl Witness<'_> {
         self.has_made(change) && self.name.made.is_some_and(|made| made.proof == Proof::Failed)
     }
 
-    /// A machine that asks to finish an interrupted change of the name, at any path, cannot pass before it gets that turn.
+    /// A service that asks for a change of the name cannot pass before it gets that turn.
+    ///
+    /// Suppose that web-1 has started `web` and web-2 `worker`, from one name. An older peer has only one health for that, which is
+    /// unknown until the other service has started too. If both were in doubt, neither would get that turn.
     fn is_in_doubt(&self, change: Change) -> bool {
-        let is_asking = self.service.names.iter().any(|it| it.name == self.name.name && it.wants.is_some());
+        let is_asking = |it: &NameReport| it.name == self.name.name && it.wants.is_some();
+        let is_excused = if let Some(vitals) = &self.name.vitals {
+            vitals.check == Check::Passed || self.service.names.iter().any(is_asking)
+        } else {
+            let mut names = self.seen.report.services.iter().flat_map(|service| &service.names);
+            self.condition == Condition::Passing || names.any(is_asking)
+        };
+
         self.has_made(change)
-            && !(is_asking && self.seen.contact == Contact::Online)
-            && self.condition != Condition::Passing
+            && !(is_excused && self.seen.contact == Contact::Online)
             && !self.is_busy()
             && self.seen.contact != Contact::Stopped
             && !self.seen.is_draining

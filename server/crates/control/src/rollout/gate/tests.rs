@@ -4,13 +4,15 @@ use shared::hybrid_clock::Stamp;
 use shared::wire::update::FileUpdate;
 
 use super::*;
-use crate::rollout::coordinator::Course;
+use crate::rollout::coordinator::{Absence, Course};
 use crate::wire::deploy_report::{DeploymentReport, Health};
 use crate::wire::policy::{Policy, Stage};
 use crate::wire::rollout::TrialState;
 use crate::wire::service::{Membership, Presence};
 use crate::wire::slot::{Made, Maintenance, Slot};
 use crate::wire::trial::{Candidate, Progress};
+use crate::wire::vitals::{Check, Vitals};
+use crate::wire::wait::Complication;
 
 const NAMES: [&str; 2] = ["code", "env"];
 const CODE: usize = 0;
@@ -116,7 +118,11 @@ impl Fleet {
     }
 
     fn observation(&mut self, machine: u8) -> &mut Observation {
-        self.view.observations.get_mut(&file(CODE)).unwrap().online.get_mut(&id(machine)).unwrap()
+        self.observations().online.get_mut(&id(machine)).unwrap()
+    }
+
+    fn observations(&mut self) -> &mut Observations {
+        self.view.observations.get_mut(&file(CODE)).unwrap()
     }
 
     fn stored(&mut self, name: usize) -> &mut Coordination {
@@ -547,4 +553,132 @@ fn drained_machine_without_a_slot_counts_until_it_is_back() {
 
     fleet.service(1).maintenance = Maintenance::None;
     assert_eq!(fleet.step(), [2]);
+}
+
+/// Machine 3 fails its check, and has yet to try the rollback of the code.
+fn with_unhealthy_machine() -> Fleet {
+    let mut fleet = Fleet::new(1, 0);
+    fleet.observation(3).condition = Condition::Failing;
+    fleet.observation(3).course = Course::Behind;
+    fleet
+}
+
+#[test]
+fn wait_names_the_failed_holder_before_the_unhealthy_machines() {
+    let mut fleet = with_unhealthy_machine();
+    fleet.ask(&[1], CODE, Change { cause: Cause::Restart, ..ROLLBACK });
+    fleet.make(1, Proof::Failed);
+    fleet.ask(&[2], CODE, ROLLBACK);
+    assert_eq!((fleet.step(), fleet.reason(2)), (vec![1], WaitReason::Failed));
+}
+
+#[test]
+fn wait_for_an_unhealthy_machine_names_what_blocks_that_one() {
+    let mut fleet = with_unhealthy_machine();
+    fleet.service(1).names[ENV].made = Some(Made { change: ROLLBACK, proof: Proof::Soaked });
+    fleet.view.observations.get_mut(&file(ENV)).unwrap().online.remove(&id(1));
+    fleet.ask(&[3], ENV, ROLLBACK);
+    fleet.ask(&[2, 3], CODE, ROLLBACK);
+    assert_eq!((fleet.step(), fleet.reason(2)), (vec![], WaitReason::Unconfirmed));
+}
+
+#[test]
+fn unhealthy_machine_whose_moving_name_waits_for_another_does_not_go_first() {
+    let mut fleet = with_unhealthy_machine();
+    fleet.service(3).names.push(NameReport { after: vec![ENV], ..NameReport::new(key(CODE)) });
+    fleet.ask(&[1], CODE, ROLLBACK);
+    assert_eq!(fleet.step(), [1]);
+}
+
+#[test]
+fn machine_that_asks_to_finish_an_interrupted_change_halts_no_other() {
+    for remainder in [ROLLBACK, Change { cause: Cause::Restart, ..ROLLBACK }] {
+        let mut fleet = Fleet::new(2, 0);
+        fleet.make(1, Proof::Soaked);
+        fleet.observation(1).condition = Condition::Unknown;
+        fleet.ask(&[1], CODE, remainder);
+        fleet.ask(&[2], CODE, ROLLBACK);
+        assert_eq!(fleet.step(), [1, 2], "{remainder:?}");
+    }
+}
+
+#[test]
+fn machine_that_blocks_the_trial_of_a_configuration_gets_it_too() {
+    let mut fleet = Fleet::new(1, 0);
+    fleet.push(&[Stage::Machines(1), Stage::ALL]);
+    fleet.step();
+    fleet.observation(1).is_applying = true;
+    fleet.service(3).names[ENV].rejected = Some(ROLLBACK.version);
+    fleet.ask(&[1], ENV, ROLLBACK);
+    fleet.step();
+    assert_eq!(fleet.trying(), [1, 3]);
+}
+
+#[test]
+fn slot_counts_under_the_name_that_its_service_has_now() {
+    let mut fleet = rolling_back(1, 0);
+    fleet.service(1).slot = fleet.service(1).request.take();
+    for machine in 1..=3 {
+        fleet.service(machine).declared = vec!["store".to_owned()];
+    }
+    assert_eq!(fleet.step(), [1]);
+}
+
+/// Gives the machine the service `worker`, with the same names, and returns it.
+fn add_worker(fleet: &mut Fleet, machine: u8) -> &mut ServiceReport {
+    let names = [CODE, ENV].map(|it| NameReport { live: Some(Version(2)), ..NameReport::new(key(it)) }).into();
+    let services = &mut Arc::make_mut(&mut fleet.seen(machine).report).services;
+    services.push(ServiceReport { declared: vec!["worker".to_owned()], names, ..ServiceReport::default() });
+    services.last_mut().unwrap()
+}
+
+#[test]
+fn doubt_follows_the_check_of_the_service_itself() {
+    for (check, worker_wants, holders) in [
+        (Some(Check::Passed), None, vec![2]),
+        (Some(Check::Unknown), Some(ROLLBACK), vec![]),
+        (None, None, vec![]),
+        (None, Some(ROLLBACK), vec![2]),
+    ] {
+        let mut fleet = rolling_back(1, 0);
+        fleet.make(1, Proof::Soaked);
+        fleet.observation(1).condition = Condition::Unknown;
+        fleet.service(1).names[CODE].vitals = check.map(|check| Vitals { check, ..Vitals::default() });
+        add_worker(&mut fleet, 1).names[CODE].wants = worker_wants;
+        assert_eq!(fleet.step(), holders, "{check:?} {worker_wants:?}");
+    }
+}
+
+#[test]
+fn wait_says_when_its_holder_lacks_the_name() {
+    for (has_name, complication) in [(true, None), (false, Some(Complication::SharedServiceName))] {
+        let mut fleet = Fleet::new(1, 0);
+        fleet.service(1).names.truncate(1 + usize::from(has_name));
+        fleet.make(1, Proof::Failed);
+        fleet.ask(&[2], ENV, ROLLBACK);
+        assert_eq!(fleet.step(), [1]);
+        assert_eq!(fleet.findings.turns[&key(ENV)][&id(2)].complication, complication);
+    }
+}
+
+#[test]
+fn failed_holders_of_different_services_name_the_one_to_hold() {
+    let mut fleet = Fleet::new(1, 0);
+    for machine in 1..=3 {
+        add_worker(&mut fleet, machine);
+    }
+    fleet.make(1, Proof::Failed);
+    let worker = &mut Arc::make_mut(&mut fleet.seen(2).report).services[1];
+    worker.slot = Some(0);
+    worker.outage = Some(Outage::Failed);
+
+    fleet.push(&[Stage::Machines(1), Stage::ALL]);
+    fleet.step();
+    let Wait { machines, complication, .. } = &*fleet.findings.trials[&key(CODE)];
+    assert_eq!((machines.join(" ").as_str(), *complication), ("web-2", Some(Complication::MutualFailure)));
+
+    fleet.seen(2).is_held = true;
+    fleet.observations().away.insert(id(2), Absence::Excused);
+    fleet.step();
+    assert_eq!(fleet.trying(), [1]);
 }

@@ -1,16 +1,16 @@
 //! Begins the trials of each running rollout. The trial of a set has all its names.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shared::ids::{FileId, PeerId};
 use shared::wire::status::NameKey;
 
 use crate::rollout::coordinator::{Condition, Course, Observations};
-use crate::rollout::gate::{Gate, Seen, put_back};
+use crate::rollout::gate::{Contact, Gate, Seen, put_back};
 use crate::wire::rollout::{Rollout, State, TrialState};
 use crate::wire::slot::{Outage, Purpose, ServiceReport};
-use crate::wire::wait::{Wait, WaitReason};
+use crate::wire::wait::{Complication, Wait, WaitReason};
 
 impl<'a> Gate<'a> {
     /// The rollout that has waited longest goes first, so that the trials of a service's names alternate.
@@ -79,6 +79,11 @@ impl<'a> Gate<'a> {
         if !in_doubt.is_empty() {
             return Some(view.wait(WaitReason::Unconfirmed, &in_doubt));
         }
+        if observations.serving() == 0 && view.machines.values().all(|it| it.contact != Contact::Reconnecting) {
+            let has_name = |(_, seen): &(&PeerId, &Seen)| services_of(seen, names).next().is_some();
+            return Some(view.wait(WaitReason::NoMachine, view.machines.iter().filter(has_name).map(|(id, _)| id)));
+        }
+
         let mut vacancies = rollout.vacancies(observations);
         if vacancies == 0 {
             return None;
@@ -94,22 +99,30 @@ impl<'a> Gate<'a> {
         let unhealthy: Vec<_> = failing.map(|(id, _)| id).filter(has_yet_to_try).collect();
 
         let mut obstacle = None;
+        let mut failed = BTreeMap::new();
         for id in rollout.queue(&ready, observations, self.now_ms) {
             if vacancies == 0 {
                 return None;
             }
             if !unhealthy.is_empty() && !names.iter().any(|name| view.is_failing(&id, *name)) {
-                return obstacle.max(Some(view.wait(WaitReason::Unhealthy, unhealthy)));
+                obstacle = obstacle.max(Some(view.wait(WaitReason::Unhealthy, unhealthy)));
+                break;
             }
             match self.judge_trial(&id, names, rollout) {
                 Ok(()) => {
                     self.begin_trial(&id, names, rollout);
                     vacancies -= 1;
                 }
-                Err(wait) => obstacle = obstacle.max(Some(wait)),
+                Err(wait) => {
+                    let has_failed =
+                        |seen: &&Seen| services_of(seen, names).any(|(it, _)| it.outage == Some(Outage::Failed));
+                    failed
+                        .extend(view.machines.get(&id).filter(has_failed).map(|seen| (&seen.name, Arc::clone(&wait))));
+                    obstacle = obstacle.max(Some(wait));
+                }
             }
         }
-        obstacle
+        mutual_failure(&failed).or(obstacle)
     }
 
     /// A trial needs the slots of all the machine's services that have the name. It gets them at once, because two machines
@@ -143,6 +156,17 @@ impl<'a> Gate<'a> {
             }
         }
     }
+}
+
+/// Finds failed holders that keep each other from a candidate, given why each of them gets no trial.
+///
+/// Suppose that `web` has failed on m1 and `worker` on m2, and the fix is in their common `env`. A trial on m1 would also restart
+/// its `worker`, whose only slot m2 has kept, and the other way round. Another fix would wait in the same way.
+fn mutual_failure(failed: &BTreeMap<&String, Arc<Wait>>) -> Option<Arc<Wait>> {
+    let is_mutual =
+        |wait: &Arc<Wait>| wait.reason == WaitReason::Failed && wait.machines.iter().all(|it| failed.contains_key(it));
+    let first = failed.values().next().filter(|_| failed.values().all(is_mutual))?;
+    Some(Arc::new(Wait { complication: Some(Complication::MutualFailure), ..Wait::clone(first) }))
 }
 
 /// Returns each service of the machine that has any of `names`, with those that it has.

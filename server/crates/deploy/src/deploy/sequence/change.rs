@@ -4,19 +4,20 @@
 //! commands run at least once, and a trial that has not reached its reload's end reverts.
 
 use std::future::pending;
+use std::sync::Arc;
 
 use grapevine_control::wire::deploy_report::{Activity, Health};
 use grapevine_control::wire::deploy_state::{Phase, TrialRelease};
-use grapevine_control::wire::slot::{Cause, Change, Made, Proof};
+use grapevine_control::wire::slot::{Made, Proof};
 use grapevine_tree::unpack::links::Sharer;
-use shared::ids::Version;
 use shared::wire::deployment::{DeploymentState, Release};
 
-use crate::deploy::sequence::health::Check;
-use crate::deploy::sequence::host::{Fault, Host, Link, Prepared, Task};
-use crate::deploy::sequence::planner::{Duty, Found, Move, Permit};
-use crate::deploy::sequence::version::Retry;
-use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::attempts::Retry;
+use crate::deploy::sequence::check::Check;
+use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Prepared, Task};
+use crate::deploy::sequence::member::Member;
+use crate::deploy::sequence::planner::{Duty, Found, Id, Move, Permit};
 use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
 
@@ -38,16 +39,13 @@ fn of(id: Id) -> impl Fn(String) -> Stop {
 
 impl<H: Host> Sequence<H> {
     pub(super) async fn change(&mut self, permit: Permit, mut moves: Vec<Move>) {
-        if let [Move { duty: Some(Duty::Drain), .. }] = *moves {
-            return self.begin_maintenance(permit).await;
-        }
-
         self.sort_by_after(&mut moves, |it| it.id);
         self.checks.iter_mut().for_each(Check::restart);
         let before: Vec<_> = self.members.iter().map(|member| member.activity).collect();
-        for &Move { id, duty } in &moves {
+        for &part @ Move { id, duty } in &moves {
             let is_forward = duty.is_none() || (duty == Some(Duty::Reload) && self[id].unproven().is_some());
             self[id].activity = if is_forward { Activity::Activating } else { Activity::Reverting };
+            self[id].work = self.work_of(part);
         }
         self.commit().await;
 
@@ -101,8 +99,17 @@ impl<H: Host> Sequence<H> {
             self[id].seal().await.map_err(of(id))?;
         }
 
+        let unstarted = late.iter().filter(|id| !self.has_started(**id) && self[**id].unproven().is_some());
+        let unstarted: Vec<_> = unstarted.map(|id| (*id, self[*id].checkpoint())).collect();
         self.save_intent(moves).await?;
         let swapped = self.swap_all(moves, &late).await;
+
+        // A late check has prevented the swap. The intent has displaced `previous`, whose workers may still be finishing.
+        for (id, before) in unstarted {
+            if swapped.is_err() && self[id].linked() != self[id].current() {
+                self[id].restore(before);
+            }
+        }
         new().for_each(|id| self[id].discard_prepared());
         swapped.inspect_err(|_| self.abandon())?;
         if permit != Permit::Incomplete {
@@ -113,6 +120,19 @@ impl<H: Host> Sequence<H> {
             self.reload(moves).await;
         }
         Ok(())
+    }
+
+    /// Returns whether the prepared release is no longer wanted. Its version may also have been deleted or distrusted.
+    fn is_obsolete(&self, id: Id) -> bool {
+        let member = &self[id];
+        let now = member.host.wanted();
+        let is_wanted = if self.is_granted(id) {
+            now.latest == member.seen.latest && now.participant.is_open(member.participation.rollout())
+        } else {
+            let label = |goal: &Goal| (Arc::clone(&goal.update), goal.publisher.clone());
+            now.version.or(now.unstored).as_ref().map(label) == member.seen.version.as_ref().map(label)
+        };
+        now.is_stopping || !is_wanted
     }
 
     /// Discards a release that the service has written to while it waited.
@@ -129,9 +149,9 @@ impl<H: Host> Sequence<H> {
 
     /// Brings the shared data over from the name's other path.
     async fn inherit(&self, id: Id) -> Result<(), String> {
-        for twin in self.twins(id).collect::<Vec<_>>() {
-            self[twin].secure().await?;
-            self[id].host.perform(Task::Inherit(self[twin].target.deployment.path.clone())).await?;
+        for other in self.other_paths(id).collect::<Vec<_>>() {
+            self[other].secure().await?;
+            self[id].host.perform(Task::Inherit(self[other].target.deployment.path.clone())).await?;
         }
         Ok(())
     }
@@ -176,9 +196,8 @@ impl<H: Host> Sequence<H> {
         let is_failing = |id: Id| self[self[id].check].health > Health::Unknown || self[id].reload_failure.is_some();
         let is_part = |id: &Id| moves.iter().any(|it| it.id == *id) || (self.is_changing(*id) && !is_failing(*id));
         // A drain that needs the service must not keep a failed release in place.
-        let has_users = moves
-            .iter()
-            .all(|it| self.has_started(it.id) && !is_failing(it.id) && self[it.id].leaving != Some(Duty::Revert));
+        let has_users =
+            moves.iter().all(|it| self.has_started(it.id) && !is_failing(it.id) && !self[it.id].must_revert());
         self.state.names = self.ids().filter(is_part).map(|id| self[id].key).collect();
         let must_drain = self.has_drain() && before.phase != Phase::Drained;
         self.state.phase = if must_drain { Phase::Draining } else { before.phase.min(Phase::Undrained) };
@@ -191,12 +210,11 @@ impl<H: Host> Sequence<H> {
             self.state = before;
             return Err(Stop::Failed(None, message));
         }
+        // No check runs while it waits for its connections, which can take minutes.
+        self.checks.iter_mut().filter(|check| must_drain && check.decides).for_each(Check::doubt);
         self.publish();
-        let drained = if must_drain {
-            self.run_all(Step::Drain).await.map(|()| self.state.phase = Phase::Drained)
-        } else {
-            Ok(())
-        };
+        let drained =
+            if must_drain { self.drain_for(moves).await.map(|()| self.state.phase = Phase::Drained) } else { Ok(()) };
 
         self.well_since_ms = None;
         self.checks.iter_mut().for_each(|check| check.found = Found::Nothing);
@@ -209,7 +227,7 @@ impl<H: Host> Sequence<H> {
 
     /// Makes the releases of `moves` the current ones. A full disk prevents a new release, but no revert.
     async fn save_intent(&mut self, moves: &[Move]) -> Result<(), Stop> {
-        let before: Vec<_> = self.members.iter().map(|member| (member.state.clone(), member.leaving)).collect();
+        let before: Vec<_> = self.members.iter().map(Member::checkpoint).collect();
         let is_paced = self.is_paced();
         self.drop_tied_bases(moves);
         for &part @ Move { id, duty } in moves {
@@ -222,12 +240,12 @@ impl<H: Host> Sequence<H> {
             }
             match duty {
                 None => self[id].advance(trial),
-                Some(Duty::Revert | Duty::Withdraw) if self[id].base().is_none() => self.appoint_stand_in(id),
+                Some(Duty::Revert | Duty::Withdraw) if self[id].base().is_none() => self.choose_reloader(id),
                 Some(Duty::Revert | Duty::Withdraw) => {
                     let linked = self[id].linked().cloned();
                     self[id].retreat(linked).await;
                 }
-                Some(Duty::Reload | Duty::Stop | Duty::Drain) => self[id].repeat(),
+                Some(Duty::Reload | Duty::Stop) => self[id].repeat(),
             }
             self[id].note_restart();
         }
@@ -236,27 +254,18 @@ impl<H: Host> Sequence<H> {
         if let Err(message) = self.save().await
             && let Some(new) = moves.iter().find(|it| it.duty.is_none())
         {
-            for (member, (state, leaving)) in self.members.iter_mut().zip(before) {
-                member.state = state;
-                member.leaving = leaving;
-            }
+            self.members.iter_mut().zip(before).for_each(|(member, before)| member.restore(before));
             return Err(Stop::Failed(Some(new.id), message));
         }
         Ok(())
     }
 
-    /// Returns whether the service has been working without a release of `id`.
-    pub(super) fn works_without(&self, id: Id) -> bool {
-        let is_passing = |it: &Member<H>| it.has_run() && self[it.check].record.passed.is_some();
-        self.is_moving(id) || (self.has_started(id) && self.members.iter().any(is_passing))
-    }
-
     /// Chooses the deployment whose reload makes the service forget `id`, which is about to be unlinked.
-    fn appoint_stand_in(&mut self, id: Id) {
-        self[id].leaving = Some(Duty::Revert);
+    fn choose_reloader(&mut self, id: Id) {
+        self[id].mark_for_revert();
         let runs = |other: &Id| *other != id && self[*other].has_run() && self[*other].linked().is_some();
-        let stand_in = self.twins(id).chain(self.family(id)).chain(self.ids()).find(runs);
-        if let Some(other) = stand_in {
+        let reloader = self.other_paths(id).chain(self.sharing_check(id)).chain(self.ids()).find(runs);
+        if let Some(other) = reloader {
             self[other].repeat();
             self[other].activity = self[other].activity.max(Activity::Reverting);
             self.state.names.push(self[other].key);
@@ -298,7 +307,10 @@ impl<H: Host> Sequence<H> {
             self.ids().filter(|id| self[*id].state.must_reload && self[*id].is_in_use() && is_touched(*id)).collect();
         self.sort_by_after(&mut due, |id| *id);
         due.sort_by_key(|id| self[*id].target.inherits_reload());
-        self.checks.iter_mut().filter(|check| check.decides).for_each(|check| check.health = Health::Unknown);
+        for check in self.checks.iter_mut().filter(|check| check.decides) {
+            check.health = Health::Unknown;
+            check.error = None;
+        }
         self.publish();
 
         // Again, because the service has kept running at the path that it leaves.
@@ -320,7 +332,7 @@ impl<H: Host> Sequence<H> {
             let Err(fault) = self.run_reload(first, &covered).await else { continue };
 
             let is_new = |id: Id| self[id].is_on_probation() || (self[id].soak_ms().is_none() && self[id].is_trying());
-            if self.family(first).any(is_new) && self.blame(self[first].check, &fault.message) {
+            if self.sharing_check(first).any(is_new) && self.reject_blamed(self[first].check, &fault.message) {
                 return self.is_starting = true;
             }
             for id in covered {
@@ -365,24 +377,6 @@ impl<H: Host> Sequence<H> {
         }
         Ok(())
     }
-
-    /// Describes a move to the servers.
-    pub(super) fn describe(&self, Move { id, duty }: Move) -> Change {
-        let member = &self[id];
-        let (release, cause) = match (duty, &member.state.trial) {
-            (None, _) => return self.describe_version(id),
-            (Some(Duty::Revert | Duty::Withdraw), Some(trial)) => (member.base(), Cause::Undo(trial.rollout)),
-            (Some(Duty::Revert | Duty::Withdraw), None) => (member.base(), Cause::Restart),
-            (Some(Duty::Reload), _) => (member.current(), member.due_restart().map_or(Cause::Restart, Cause::Order)),
-            (Some(Duty::Drain), _) => (None, Cause::Drain),
-            (Some(Duty::Stop), _) => (None, Cause::Removal),
-        };
-        // A first start continues the change that has linked the release, unless the name has moved on.
-        let is_latest = |it: &Release| member.seen.latest.as_ref().is_none_or(|latest| latest.version <= it.version);
-        let unfinished = member.unproven().filter(|it| release == Some(it) && is_latest(it)).and(member.state.made);
-        let version = release.map_or(Version::FIRST, |it| it.version);
-        unfinished.map_or(Change { version, cause, settings: None }, |made| made.change)
-    }
 }
 
 impl<H: Host> Member<H> {
@@ -407,7 +401,7 @@ impl<H: Host> Member<H> {
         let has_run = self.has_run();
         let is_on_live = self.is_linked_to_live();
         self.participation.has_left |= trial.is_none() && self.is_on_own_candidate();
-        self.leaving = None;
+        self.unmark();
 
         let state = &mut self.state;
         state.releases.previous.take_if(|previous| previous.dir == release.dir);
@@ -447,8 +441,8 @@ impl<H: Host> Member<H> {
         self.state.trial = None;
         self.state.partners.clear();
         self.state.restarts = 0;
-        self.leaving = None;
-        self.pursuit.inspection_ms = 0;
+        self.unmark();
+        self.attempts.inspection_ms = 0;
     }
 
     /// Notes that the service must read the current release again.
@@ -462,7 +456,7 @@ impl<H: Host> Member<H> {
     /// Points the symlink at the current release, and brings the shared directory up to date before the service reads it.
     async fn swap(&mut self, is_retained: bool) -> Result<(), String> {
         // A first release is unlinked before its state changes, in which a restart would find nothing left to undo.
-        let release = if self.leaving.is_some() && self.base().is_none() { None } else { self.current().cloned() };
+        let release = if self.leaving().is_some() && self.base().is_none() { None } else { self.current().cloned() };
         let former = self.linked().cloned();
         drop(self.secure().await);
         // If the symlink could not be moved away, it cannot be moved back either. A fleet configuration applies with its swap.

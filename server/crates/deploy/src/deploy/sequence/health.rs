@@ -1,11 +1,8 @@
 //! Runs `health` and `ready`: while a release starts, during its soak, and for as long as it stays.
 //!
-//! A declared service has one check, and each table has its own. They run beside each other and beside the sequence's
-//! rounds, so one that hangs delays nothing else.
+//! The checks run beside each other and beside the sequence's rounds, so one that hangs delays nothing else.
 
-use std::fmt;
 use std::future::{pending, poll_fn};
-use std::ops::{Index, IndexMut};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -14,15 +11,15 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Either, OptionFuture, select};
 use grapevine_base::timers::scaled;
-use grapevine_control::wire::deploy_report::Health;
-use grapevine_control::wire::deploy_state::{Phase, ServiceState};
+use grapevine_control::wire::deploy_state::Phase;
 use grapevine_control::wire::slot::Proof;
-use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::check::{CheckId, Results, Run};
 use crate::deploy::sequence::host::{Fault, Host};
-use crate::deploy::sequence::planner::{Found, Standing};
-use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::sequence::member::{Member, changed};
+use crate::deploy::sequence::planner::{Found, Id, Standing};
 use crate::hook::Step;
 
 /// The pause between the checks of a service that is starting is a tenth of the time so far, within these limits.
@@ -35,173 +32,12 @@ const WATCH_INTERVAL_MS: u64 = 2000;
 /// The longest pause for a service with a `unit`, while it has a slot.
 const UNIT_INTERVAL_MS: u64 = 1000;
 const LIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The previous pass stops counting when a check has run for this long, and for twice as long as the previous one.
-const OVERDUE_MS: u64 = 5000;
 /// How often the sequence looks at a running check.
 const GLANCE_MS: u64 = 500;
 /// After a longer gap, as when the peer was suspended, the check's timeout says nothing about the service.
 const MAX_GAP_MS: u64 = 2500;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct CheckId(usize);
-
-#[derive(Debug, Default)]
-pub(super) struct Check {
-    pub(super) members: Vec<Id>,
-    pub(super) record: Record,
-    /// The result that the machine reports.
-    pub(super) health: Health,
-    pub(super) found: Found,
-    /// Whether the current change depends on it. An untouched table that was already failing decides nothing.
-    pub(super) decides: bool,
-    /// Until when a failure is only a reason to check again.
-    pub(super) patience_ms: u64,
-    /// When its latest run began and ended. `None` makes the next one due.
-    pub(super) latest_ms: Option<(u64, u64)>,
-    /// When the first run without a result began. Cancelling a run must not renew a pass.
-    unanswered_since_ms: Option<u64>,
-    took_ms: u64,
-    /// The first and the latest of its consecutive results that show a service without users.
-    down_ms: Option<(u64, u64)>,
-    run: Option<Run>,
-}
-
-/// The stored fingerprints of a check: `passed_check` and `proven_check`.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Record {
-    pub(super) passed: Option<String>,
-    pub(super) proven: Option<String>,
-}
-
-/// The results of `health`, and of `ready` if it has run.
-type Results = (Result<(), Fault>, Option<Result<(), Fault>>);
-
-struct Run {
-    results: Mutex<BoxFuture<'static, Results>>,
-    started_ms: u64,
-    watched_ms: u64,
-}
-
-impl fmt::Debug for Run {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Run").finish_non_exhaustive()
-    }
-}
-
-#[expect(clippy::indexing_slicing, reason = "an ID is an index of the checks, which never change")]
-impl<H: Host> Index<CheckId> for Sequence<H> {
-    type Output = Check;
-
-    fn index(&self, id: CheckId) -> &Check {
-        &self.checks[id.0]
-    }
-}
-
-#[expect(clippy::indexing_slicing, reason = "an ID is an index of the checks, which never change")]
-impl<H: Host> IndexMut<CheckId> for Sequence<H> {
-    fn index_mut(&mut self, id: CheckId) -> &mut Check {
-        &mut self.checks[id.0]
-    }
-}
-
-/// Creates the checks, and tells each deployment which one is its own.
-pub(super) fn assign<H: Host>(members: &mut [Member<H>]) -> Vec<Check> {
-    let mut checks: Vec<Check> = Vec::new();
-    for index in 0..members.len() {
-        let (earlier, [member, ..]) = members.split_at_mut(index) else { break };
-        let relative = earlier
-            .iter()
-            .find(|it| it.target.is_declared_with(&member.target) || it.target.is_twin_of(&member.target));
-        member.check = relative.map_or(CheckId(checks.len()), |relative| relative.check);
-        match checks.get_mut(member.check.0) {
-            Some(check) => check.members.push(Id(index)),
-            None => checks.push(Check { members: vec![Id(index)], ..Check::default() }),
-        }
-    }
-    checks
-}
-
-impl Check {
-    /// Kills any run, and makes the next one due.
-    pub(super) fn restart(&mut self) {
-        self.run = None;
-        self.latest_ms = None;
-    }
-
-    /// Like [`Self::restart`], but earlier runs no longer count either.
-    pub(super) fn forget(&mut self) {
-        self.restart();
-        self.health = Health::Unknown;
-        self.found = Found::Nothing;
-        self.unanswered_since_ms = None;
-        self.down_ms = None;
-    }
-
-    /// Makes an earlier pass stop counting.
-    pub(super) fn doubt(&mut self) {
-        self.health = self.health.clone().max(Health::Unknown);
-    }
-
-    fn is_overdue(&self, now_ms: u64) -> bool {
-        self.unanswered_since_ms.is_some_and(|since_ms| now_ms >= since_ms + OVERDUE_MS.max(2 * self.took_ms))
-    }
-}
-
 impl<H: Host> Sequence<H> {
-    /// Returns the deployment in whose release the service's command of `step` runs for `id`. That is its first name, at the
-    /// path that the service uses, unless that has another command.
-    pub(super) fn runner(&self, id: Id, step: Step) -> Id {
-        let own = &self[id].target;
-        let is_same = |it: &Id| {
-            self[*it].target.program(step) == own.program(step) && self[*it].target.probe(step) == own.probe(step)
-        };
-        let used = self.family(id).filter(|it| self[*it].is_in_use() && !self.is_superseded(*it));
-        let first = self.family(id).next().map(|first| self[first].key);
-        let lead = used.clone().filter(is_same).find(|it| Some(self[*it].key) == first);
-        lead.or_else(|| used.clone().find(|it| *it == id))
-            .or_else(|| used.clone().find(|it| self[*it].has_run()))
-            .or_else(|| used.clone().find(|it| self[*it].is_active()))
-            .unwrap_or(id)
-    }
-
-    /// Returns the checks that can run, each with the deployment that runs it. Before its first reload, a service is checked
-    /// only to learn whether it is new, or to undo a drain.
-    pub(super) fn running_checks(&self) -> impl Iterator<Item = (CheckId, Id)> + use<'_, H> {
-        let is_early = !self.members.iter().any(Member::is_active)
-            && (self.state != ServiceState::default() || (self.may_be_new() && self.is_paced()));
-        self.checks.iter().enumerate().filter_map(move |(index, Check { members, .. })| {
-            let can_run = if self.state.maintenance.is_active() {
-                false
-            } else if is_early {
-                members.iter().all(|id| self[*id].workplace().is_some())
-            } else {
-                members.iter().any(|id| self[*id].is_active())
-            };
-            let runner = self.runner(*members.first()?, Step::Health);
-            (can_run && self[runner].workplace().is_some()).then_some((CheckId(index), runner))
-        })
-    }
-
-    /// Returns the running checks that the current change depends on, or else all.
-    pub(super) fn deciding_checks(&self) -> Vec<(CheckId, Id)> {
-        let (deciding, others): (Vec<_>, _) = self.running_checks().partition(|(check, _)| self[*check].decides);
-        if deciding.is_empty() { others } else { deciding }
-    }
-
-    pub(super) fn found(&self) -> Found {
-        self.deciding_checks().into_iter().map(|(check, _)| self[check].found).min().unwrap_or_default()
-    }
-
-    /// Returns whether the check is new, and has yet to pass where its predecessor did.
-    pub(super) fn is_unproven(&self, check: CheckId) -> bool {
-        let runner = self[check].members.first().map(|first| &self[self.runner(*first, Step::Health)]);
-        self[check].record.passed.as_ref().zip(runner).is_some_and(|(passed, it)| *passed != it.health_fingerprint)
-    }
-
-    pub(super) fn was_passing(&self, check: CheckId) -> bool {
-        self[check].record.passed.is_some() && !self.is_unproven(check) && !self[check].is_overdue(self.now_ms())
-    }
-
     /// Finds the checks that the current change depends on.
     pub(super) fn choose_checks(&mut self) {
         for check in (0..self.checks.len()).map(CheckId) {
@@ -232,16 +68,6 @@ impl<H: Host> Sequence<H> {
                 self[check].patience_ms = self.now_ms().saturating_add(millis(self[runner].target.deployment.timeout));
             }
         }
-    }
-
-    /// Returns whether every check that has passed before has shown for `timeout` that the service has no users.
-    pub(super) fn is_down(&self) -> bool {
-        let is_down = |(check, runner): (CheckId, Id)| {
-            self[check]
-                .down_ms
-                .is_some_and(|(first, latest)| latest - first >= millis(self[runner].target.deployment.timeout))
-        };
-        self.running_checks().filter(|(_, runner)| self[*runner].target.has_health()).map(is_down).min() == Some(true)
     }
 
     /// Checks once more, because the service may have recovered while its release was being unpacked and checked. One that
@@ -292,16 +118,6 @@ impl<H: Host> Sequence<H> {
         soaks.filter_map(in_soak).fold(routine_ms, u64::min)
     }
 
-    /// Returns whether a change awaits a result that no check can give, as when something else has taken the symlink's place.
-    ///
-    /// That is a failure only once the planner has no step left. Suppose that a move interrupts a first start: no check can
-    /// run before the release is downloaded and unpacked at its new path, and a failed holder would let the next machine drain.
-    pub(super) fn is_stranded(&self) -> bool {
-        let awaits_result = !self.is_between_changes() && !self.state.maintenance.is_active();
-        let awaits_content = || !self.is_starting && self.ids().any(|id| self.is_downloading(id));
-        awaits_result && self.running_checks().next().is_none() && !awaits_content()
-    }
-
     /// Lets the checks without a command pass, and doubts those that are overdue.
     pub(super) fn review_checks(&mut self) {
         let now_ms = self.now_ms();
@@ -320,9 +136,14 @@ impl<H: Host> Sequence<H> {
         let release = self[runner].workplace()?.clone();
         let runs_ready =
             self[runner].target.ready.is_some() && (self.state.phase >= Phase::Undrained || !self.is_starting);
+        let deadline_ms = self.now_ms().saturating_add(millis(self[runner].target.deployment.timeout));
         Some(Box::pin(async move {
+            let health = async {
+                let result = host.run(Step::Health, &release, pending()).await;
+                result.map_err(|fault| Fault { has_timed_out: host.now_ms() >= deadline_ms, ..fault })
+            };
             let ready = OptionFuture::from(runs_ready.then(|| host.run(Step::Ready, &release, pending())));
-            match select(pin!(host.run(Step::Health, &release, pending())), pin!(ready)).await {
+            match select(pin!(health), pin!(ready)).await {
                 // `ready` may hang until its timeout, and could not save the release.
                 Either::Left((Err(fault), _)) if fault.has_crashed => (Err(fault), None),
                 Either::Left((health, ready)) => (health, ready.await),
@@ -354,7 +175,7 @@ impl<H: Host> Sequence<H> {
             let ended: Vec<_> = running.iter().filter_map(poll).collect();
             if ended.is_empty() { Poll::Pending } else { Poll::Ready(ended) }
         });
-        let ended = select(ended, pin!(self.changed(until_ms).map(|()| Vec::new()))).await.factor_first().0;
+        let ended = select(ended, pin!(changed(&self.members, until_ms).map(|()| Vec::new()))).await.factor_first().0;
 
         let now_ms = self.now_ms();
         for check in &mut self.checks {
@@ -386,6 +207,7 @@ impl<H: Host> Sequence<H> {
 
     fn note_results(&mut self, id: CheckId, runner: Id, started_ms: u64, results: Results) {
         self.note_evidence(id, runner, &results);
+        self[id].is_hung = results.0.as_ref().is_err_and(|fault| fault.has_timed_out);
         let target = &self[runner].target;
         let is_undrained = self.state.phase >= Phase::Undrained;
         let fails_in_use = is_undrained && matches!(results, (Err(_), Some(Ok(()))));
@@ -393,7 +215,7 @@ impl<H: Host> Sequence<H> {
         let is_kept_out = !is_undrained
             && self.deciding_checks().iter().any(|(it, _)| *it != id && self[*it].found == Found::Failure);
         // Without a command, only a reload can show that the service works.
-        let is_unknown = !target.has_health() && self.family(runner).any(|it| self[it].reload_failure.is_some());
+        let is_unknown = !target.has_health() && self.sharing_check(runner).any(|it| self[it].reload_failure.is_some());
         let (found, fault) = match results {
             (Err(fault), _) => (Found::Failure, Some(fault)),
             (Ok(()), Some(Err(fault))) if is_undrained || is_kept_out => {
@@ -408,6 +230,7 @@ impl<H: Host> Sequence<H> {
         let now_ms = self.now_ms();
         let check = &mut self[id];
         check.found = found;
+        check.error = None;
         check.latest_ms = Some((started_ms, now_ms));
         check.unanswered_since_ms = None;
         if found == Found::Ready {

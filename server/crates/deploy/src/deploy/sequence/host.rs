@@ -60,6 +60,9 @@ pub trait Host: Send + Sync + 'static {
     /// Warns if the service still runs in another release than the linked one, which has passed.
     fn review_processes(&self) -> impl Future<Output = ()> + Send;
     fn perform(&self, task: Task<Self::Unpacked>) -> impl Future<Output = Result<(), String>> + Send;
+    /// Waits for the open connections of a drained port, if the deployment has one. Once `hurry` completes, that takes at most
+    /// a moment.
+    fn await_connections(&self, hurry: impl Future<Output = ()> + Send) -> impl Future<Output = ()> + Send;
     /// Runs a command if the deployment has it, and kills it if `cancel` completes or the future is dropped.
     fn run(
         &self,
@@ -98,6 +101,10 @@ pub struct Wanted {
     pub awaited: Vec<QualifiedName>,
     /// Whether the name has no version, or had none when the deployment was added.
     pub is_unpublished: bool,
+    /// How long the service's process may take to stop, which does not count against `timeout`.
+    pub stop_ms: u64,
+    /// Whether none of the service's units has a process to watch.
+    pub lacks_process: bool,
     /// Whether the peer is shutting down.
     pub is_stopping: bool,
     /// Whether the service has another definition, with which a new sequence begins once the running change has ended.
@@ -209,6 +216,8 @@ pub struct Fault {
     pub is_refused: bool,
     /// Whether the process that the reload has started is gone, so that waiting for it is of no use.
     pub has_crashed: bool,
+    /// Whether it is a `health` that has run into its timeout.
+    pub has_timed_out: bool,
 }
 
 impl Fault {

@@ -2,19 +2,22 @@
 
 use std::sync::Arc;
 
+use futures_util::future::select_all;
 use grapevine_control::wire::deploy_report::Activity;
-use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::deploy_state::{Rejection, State};
+use grapevine_control::wire::slot::Proof;
+use grapevine_control::wire::vitals::Work;
 use grapevine_tree::unpack::links::Sharer;
 use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::status::NameKey;
 use tracing::{info, warn};
 
+use crate::deploy::sequence::attempts::{Attempts, DRIFT_INTERVAL_MS, Retry};
+use crate::deploy::sequence::check::CheckId;
 use crate::deploy::sequence::digest::identity;
-use crate::deploy::sequence::health::CheckId;
 use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, Repair, Report, RoomRequest, Task, Wanted};
+use crate::deploy::sequence::participation::{Participation, headline};
 use crate::deploy::sequence::planner::Duty;
-use crate::deploy::sequence::trial::Participation;
-use crate::deploy::sequence::version::{Pursuit, Retry};
 use crate::deploy::target::{Removal, Target};
 
 #[derive(Debug)]
@@ -34,23 +37,34 @@ pub struct Member<H: Host> {
     pub(super) loaded: Result<(), String>,
     pub(super) link: Link,
     pub(super) activity: Activity,
-    /// Set once it must leave its current release.
-    pub(super) leaving: Option<Duty>,
+    /// The purpose of its latest change.
+    pub(super) work: Work,
+    /// Why it must leave its current release: [`Duty::Revert`] or [`Duty::Withdraw`].
+    leaving: Option<Duty>,
     /// Whether its first release stays linked if it fails, because the service does not work without it either.
     pub(super) stays_linked: bool,
     /// The attempts to do its duty.
     pub(super) recovery: Retry,
+    /// The latest restart counter whose change has failed before its reload, and why.
+    pub(super) failed_restart: Option<(u64, String)>,
     /// Why the service could not be reloaded with the linked release.
     pub(super) reload_failure: Option<String>,
     pub(super) prepared: Option<Prepared<H::Unpacked>>,
     /// The release that was prepared last, until it is pruned. `undrain` may have no other to run in.
     discarded: Option<Release>,
-    pub(super) pursuit: Pursuit,
+    pub(super) attempts: Attempts,
     pub(super) participation: Participation,
     /// The directory of a retained release that cannot be used again.
     pub(super) spoiled: Option<String>,
     pub(super) must_prune: bool,
     pub(super) handled_room: Option<RoomRequest>,
+}
+
+/// What to return to if the intent of a change cannot be saved.
+#[derive(Debug)]
+pub(super) struct Checkpoint {
+    state: State,
+    leaving: Option<Duty>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,13 +93,15 @@ impl<H: Host> Member<H> {
             loaded: Ok(()),
             link: Link::default(),
             activity: Activity::Idle,
+            work: Work::default(),
             leaving: None,
             stays_linked: false,
             recovery: Retry::default(),
+            failed_restart: None,
             reload_failure: None,
             prepared: None,
             discarded: None,
-            pursuit: Pursuit::new(former.as_ref().map_or(0, |report| report.pushes)),
+            attempts: Attempts::new(former.as_ref().map_or(0, |report| report.pushes)),
             participation: Participation::after(former.and_then(|report| report.trial)),
             spoiled: None,
             must_prune: true,
@@ -98,8 +114,40 @@ impl<H: Host> Member<H> {
         self.life == Life::Running && self.loaded.is_ok()
     }
 
+    pub(super) fn leaving(&self) -> Option<Duty> {
+        self.leaving
+    }
+
+    pub(super) fn must_revert(&self) -> bool {
+        self.leaving == Some(Duty::Revert)
+    }
+
+    /// Notes that the current release has failed, or is part of a revision that cannot be completed.
+    pub(super) fn mark_for_revert(&mut self) {
+        self.leaving = Some(Duty::Revert);
+    }
+
+    /// Notes that the current release is no longer wanted. One that has failed must still be reverted.
+    pub(super) fn mark_for_withdrawal(&mut self) {
+        self.leaving.get_or_insert(Duty::Withdraw);
+    }
+
+    /// Notes that the marked release has been left, replaced or accepted.
+    pub(super) fn unmark(&mut self) {
+        self.leaving = None;
+    }
+
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint { state: self.state.clone(), leaving: self.leaving }
+    }
+
+    pub(super) fn restore(&mut self, Checkpoint { state, leaving }: Checkpoint) {
+        self.state = state;
+        self.leaving = leaving;
+    }
+
     pub(super) fn timers(&self) -> [u64; 5] {
-        let Pursuit { inspection_ms, ties_due_ms, retry, .. } = &self.pursuit;
+        let Attempts { inspection_ms, ties_due_ms, retry, .. } = &self.attempts;
         [*inspection_ms, *ties_due_ms, retry.due_ms, self.recovery.due_ms, self.participation.deadline_ms]
     }
 
@@ -152,7 +200,7 @@ impl<H: Host> Member<H> {
     /// Undoes writes through hard links, and notes if the service must read the live release again.
     pub(super) async fn repair(&mut self, sharer: Sharer) {
         let Repair { has_new_data, result } = self.host.repair(sharer).await;
-        self.pursuit.damage = result.err();
+        self.attempts.damage = result.err();
         self.state.must_reload |= has_new_data;
     }
 
@@ -240,8 +288,73 @@ impl<H: Host> Member<H> {
         self.linked().or(self.current()).or(self.prepared.as_ref().map(|it| &it.release)).or(unlinked.as_ref())
     }
 
+    /// Forgets all rejections.
+    pub(super) fn forget_rejections(&mut self) {
+        self.state.rejected = None;
+        self.state.failed_trial = None;
+        self.state.failed_turn = None;
+        self.state.rejected_revisions.clear();
+    }
+
+    /// Notes that a release has gone live. It needs an inspection only if its content has another version by now.
+    pub(super) fn note_live(&mut self, release: &Release) {
+        self.attempts.restart();
+        self.attempts.drift = None;
+        self.attempts.damage = None;
+        self.attempts.must_repair = false;
+        if self.seen.version.as_ref().is_some_and(|goal| goal.label(release.clone()) == *release) {
+            self.attempts.inspection_ms = self.host.now_ms() + DRIFT_INTERVAL_MS;
+        }
+    }
+
+    /// Returns why `goal` has failed here, as a version or as a candidate.
+    pub(super) fn rejection(&self, goal: &Goal) -> Option<&Rejection> {
+        let of_trial = self.state.failed_trial.iter().filter(|trial| trial.content == goal.content);
+        self.state.rejected.iter().chain(of_trial.map(|trial| &trial.rejection)).find(|rejection| {
+            (&rejection.file, rejection.version) == (&goal.update.file, goal.update.version)
+                && rejection.configuration == self.target.fingerprint()
+        })
+    }
+
+    pub(super) fn log_rejection(&self, Rejection { version, message, .. }: &Rejection) {
+        warn!("[Deploy] {} v{version} failed: {}; waiting for a push", self.target.name(), headline(message));
+    }
+
+    /// Returns whether it has a version that it would revert if that failed.
+    pub(super) fn is_on_probation(&self) -> bool {
+        self.unproven().is_some() && (self.base().is_some() || !self.stays_linked)
+    }
+
+    /// Records whether the service works with the latest change that was not a trial.
+    pub(super) fn note_result(&mut self, works: bool) {
+        self.attempts.is_unchecked = false;
+        if self.state.trial.is_none()
+            && let Some(made) = self.state.made.as_mut().filter(|it| it.proof != Proof::Settled)
+        {
+            made.proof = if works { made.proof.max(Proof::None) } else { Proof::Failed };
+        }
+    }
+
+    pub(super) async fn read(&mut self) {
+        let link = self.host.observe().await;
+        if std::mem::replace(&mut self.link, link) != self.link {
+            self.attempts.restart();
+        }
+        self.loaded = self.host.load().await.map(|stored| {
+            if self.state == self.saved {
+                self.state = stored.clone();
+            }
+            self.saved = stored;
+        });
+    }
+
     pub(super) fn log_live(&self, release: &Release) {
         let deployment = &self.target.deployment;
         info!("[Deploy] {} v{} is live at {}", deployment.name, release.version, deployment.path.display());
     }
+}
+
+/// Completes at `until_ms`, or once the inputs of any deployment differ from those of this round.
+pub(super) async fn changed<H: Host>(members: &[Member<H>], until_ms: u64) {
+    select_all(members.iter().map(|it| Box::pin(it.host.changed(it.seen.revision, until_ms)))).await;
 }

@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use grapevine_control::wire::deploy_state::{ServiceState, State};
 
+use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::host::{Host, Task};
-use crate::deploy::sequence::member::Life;
-use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::sequence::member::{Life, Member};
+use crate::deploy::sequence::planner::{Drain, Id};
 use crate::deploy::target::{Removal, Target};
 use crate::hook::Step;
 
 impl<H: Host> Sequence<H> {
     /// Stops the drained service of `id`, and deletes the releases of all its deployments.
     pub(super) async fn stop(&mut self, id: Id) -> Result<(), String> {
-        let family: Vec<_> = self.family(id).collect();
-        for id in &family {
+        let all: Vec<_> = self.sharing_check(id).collect();
+        for id in &all {
             let member = &mut self[*id];
             member.loaded.clone()?;
             // The service may be defined again before its releases are gone, and must then be started.
@@ -25,13 +26,13 @@ impl<H: Host> Sequence<H> {
         self[check].doubt();
         self.commit().await;
 
-        let places = family.iter().filter_map(|id| Some((&self[*id], self[*id].workplace()?)));
+        let places = all.iter().filter_map(|id| Some((&self[*id], self[*id].workplace()?)));
         if let Some((member, release)) = places.min_by_key(|(member, _)| member.linked().is_none()) {
             member.host.run(Step::Stop, release, pending()).await.map_err(|fault| fault.message)?;
         }
 
         // The first one has the service's state, so it goes last.
-        for id in family.into_iter().rev() {
+        for id in all.into_iter().rev() {
             let member = &mut self[id];
             member.secure().await?;
             member.host.perform(Task::Delete).await?;
@@ -49,7 +50,7 @@ impl<H: Host> Sequence<H> {
     }
 
     /// Ends the removed deployments that have nothing left to do, and returns them.
-    pub(super) fn take_leave(&mut self) -> Vec<Arc<Target>> {
+    pub(super) fn end_removed(&mut self) -> Vec<Arc<Target>> {
         let ended: Vec<_> = self.ids().filter(|id| self.has_ended(*id)).collect();
         let is_alone = ended.len() == self.members.len();
         for id in &ended {
@@ -66,7 +67,7 @@ impl<H: Host> Sequence<H> {
                 member.state.service = None;
                 member.state.must_undrain = false;
                 // A fleet configuration that adds it again would otherwise fail without an attempt.
-                member.pardon();
+                member.forget_rejections();
             }
         }
         ended.into_iter().map(|id| Arc::clone(&self[id].target)).collect()
@@ -80,23 +81,24 @@ impl<H: Host> Sequence<H> {
         }
 
         // The check of a removed table must not keep the others out of their load balancer.
-        let is_heir = |it: &Member<H>| {
+        let can_undrain = |it: &Member<H>| {
             it.target.removal.is_none() && it.is_active() && (it.target.undrain.is_some() || !self.is_drained())
         };
         let is_out = self.is_drained() || self.state.slot.is_some_and(|slot| !slot.has_failed);
-        let must_come_back = is_out && member.is_active() && !self.members.iter().any(is_heir);
+        let must_come_back = is_out && member.is_active() && !self.members.iter().any(can_undrain);
         let has_users = match removal {
             Removal::Stopped | Removal::Replaced | Removal::Ended => false,
             Removal::Omitted => must_come_back,
             // Until the service has been reloaded at the new path, it may write to its shared data at this one.
             Removal::Moved => {
-                let has_left = self.twins(id).any(|twin| self[twin].is_in_use() && !self[twin].state.must_reload);
+                let has_left =
+                    self.other_paths(id).any(|other| self[other].is_in_use() && !self[other].state.must_reload);
                 let may_write = member.linked().is_some() && !member.target.shared.is_empty() && !has_left;
                 member.has_run() || may_write || !self.is_superseded(id)
             }
         };
-        let is_busy =
-            self.is_starting || member.state.trial.is_some() || member.is_on_probation() || self.duty(id).is_some();
+        let has_work = self.duty(id).is_some() || self.drain() == Drain::Due(id);
+        let is_busy = self.is_starting || member.state.trial.is_some() || member.is_on_probation() || has_work;
         member.loaded.is_err() || !(is_busy || has_users)
     }
 }

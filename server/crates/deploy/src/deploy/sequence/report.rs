@@ -5,17 +5,17 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::{Activity, Content, Health};
-use grapevine_control::wire::slot::{Change, NameReport, Outage, Proof, ServiceReport};
-use grapevine_control::wire::trial::Progress;
+use grapevine_control::wire::slot::{NameReport, Outage, Proof, ServiceReport};
+use grapevine_control::wire::trial::{Progress, RolloutId};
 use grapevine_control::wire::turn::{Claim, Need};
 use shared::ids::Version;
 use shared::wire::deployment::Release;
 
+use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::host::{Fit, Goal, Host, Outcome, Report};
-use crate::deploy::sequence::member::Life;
-use crate::deploy::sequence::planner::{Duty, Move, Want};
-use crate::deploy::sequence::trial::headline;
-use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::sequence::member::{Life, Member};
+use crate::deploy::sequence::participation::headline;
+use crate::deploy::sequence::planner::{Duty, Id, Move, Want};
 use crate::deploy::target::{Removal, Source};
 
 impl<H: Host> Member<H> {
@@ -23,6 +23,11 @@ impl<H: Host> Member<H> {
     fn halting_version(&self) -> Option<Version> {
         let failed = if self.target.removal.is_none() { self.state.failed_turn } else { None };
         failed.filter(|version| self.seen.latest.as_ref().is_none_or(|it| it.version <= *version))
+    }
+
+    /// Until a late check has passed, the symlink may still lead to an earlier candidate.
+    pub(super) fn linked_rollout(&self) -> Option<RolloutId> {
+        if self.linked() == self.base() { None } else { self.state.trial.as_ref().map(|it| it.rollout) }
     }
 
     fn stop_failure(&self) -> Option<&String> {
@@ -42,17 +47,13 @@ impl<H: Host> Sequence<H> {
         self.ids().for_each(|id| self[id].host.report(self.report(id, budget_ms)));
     }
 
-    fn asked(&self, id: Id) -> Option<(Move, Change)> {
-        self.request.as_ref()?.changes.iter().copied().find(|(part, _)| part.id == id)
-    }
-
     /// Returns the names without which the requested version of `id` must not be granted.
     ///
     /// Suppose that two versions have each failed alone, and the machine asks to try both. If one is halted, a turn for the
     /// other would repeat its failure, again and again. So each needs the next, in a ring. For the same reason, a version that has
     /// failed beside a candidate needs that candidate's withdrawal.
     fn prerequisites(&self, id: Id) -> Vec<Id> {
-        let is_new = |id: &Id| self.asked(*id).is_some_and(|(part, _)| part.duty.is_none());
+        let is_new = |id: &Id| self.has_asked(Move { id: *id, duty: None });
         let Some(Want { mut after, beside, has_failed, .. }) = Some(id).filter(is_new).and_then(|id| self.want(id))
         else {
             return Vec::new();
@@ -61,9 +62,7 @@ impl<H: Host> Sequence<H> {
         after.extend(beside.into_iter().filter(is_new));
         if has_failed {
             after.extend(self.ids().skip(id.0 + 1).chain(self.ids().take(id.0)).find(is_new));
-            after.extend(
-                self.ids().filter(|it| self.asked(*it).is_some_and(|(part, _)| part.duty == Some(Duty::Withdraw))),
-            );
+            after.extend(self.ids().filter(|it| self.has_asked(Move { id: *it, duty: Some(Duty::Withdraw) })));
         }
         after
     }
@@ -82,19 +81,20 @@ impl<H: Host> Sequence<H> {
             NameReport {
                 name: member.key,
                 live: if is_witness { member.state.releases.live.as_ref().map(|live| live.version) } else { None },
-                wants: self.asked(id).map(|(_, change)| change),
+                wants: self.asked(id),
                 after: self.prerequisites(id).iter().filter_map(|id| read.iter().position(|it| it == id)).collect(),
                 is_changing: self.is_changing(id),
                 made: if member.is_active() { member.state.made } else { None },
                 rejected: member.halting_version(),
                 restarted: member.restarted(),
                 inquires: self.inquiry(id),
+                vitals: Some(self.vitals(id)),
             }
         };
         // After a restart, the machine would continue in a slot that is still on its disk.
         let saved = self.members.iter().filter(|it| it.loaded.is_ok()).find_map(|it| it.saved.service.as_ref()?.slot);
         let declared: BTreeSet<_> = self.members.iter().filter_map(|member| member.target.service_name()).collect();
-        let has_failed = |id: Id| self[id].pursuit.retry.problem.is_some() || self[id].recovery.problem.is_some();
+        let has_failed = |id: Id| self[id].attempts.retry.problem.is_some() || self[id].recovery.problem.is_some();
 
         ServiceReport {
             declared: declared.into_iter().map(str::to_owned).collect(),
@@ -115,9 +115,7 @@ impl<H: Host> Sequence<H> {
 
     fn report(&self, id: Id, budget_ms: u64) -> Report {
         let member = &self[id];
-        // Until a late check has passed, the symlink may still lead to an earlier candidate.
-        let is_on_base = member.linked() == member.base();
-        let rollout = if is_on_base { None } else { member.state.trial.as_ref().map(|it| it.rollout) };
+        let rollout = member.linked_rollout();
         let health = self.health(id);
         let mut trial = member.participation.report.clone();
         if health != Health::Passed
@@ -142,7 +140,7 @@ impl<H: Host> Sequence<H> {
             live: member.state.live_release(),
             runs: member.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout }),
             activity: if is_soaking { member.activity.max(Activity::Activating) } else { member.activity },
-            drift: member.pursuit.drift.clone(),
+            drift: member.attempts.drift.clone(),
             outcome: member.seen.version.as_ref().and_then(|goal| self.outcome(id, goal)),
             trial,
             is_bystander: member.is_bystander(),
@@ -159,12 +157,12 @@ impl<H: Host> Sequence<H> {
             fit: self.fit(id),
             has_stop_failed: member.stop_failure().is_some(),
             is_check_unproven: self.is_unproven(member.check),
-            pushes: member.pursuit.pushes,
+            pushes: member.attempts.pushes,
             health,
         }
     }
 
-    fn health(&self, id: Id) -> Health {
+    pub(super) fn health(&self, id: Id) -> Health {
         let member = &self[id];
         let is_failing_in_queue = self.asked(id).is_some() && self[member.check].health > Health::Unknown;
         if let Some(message) = member.stop_failure() {
@@ -203,10 +201,10 @@ impl<H: Host> Sequence<H> {
     /// Returns the result for the latest version, once there is one. A failure waits for the end of its revert.
     fn outcome(&self, id: Id, goal: &Goal) -> Option<Outcome> {
         let member = &self[id];
-        let pursuit = &member.pursuit;
-        let outcome = |result| Some(Outcome { update: Arc::clone(&goal.update), pushes: pursuit.pushes, result });
+        let attempts = &member.attempts;
+        let outcome = |result| Some(Outcome { update: Arc::clone(&goal.update), pushes: attempts.pushes, result });
         let failure = |message: String| outcome(Some(Err(self.explain(id, message))));
-        if member.target.removal.is_some() || pursuit.goal.as_ref() != Some(goal) {
+        if member.target.removal.is_some() || attempts.goal.as_ref() != Some(goal) {
             return None;
         }
         if self.is_held() && self.is_one_run {
@@ -219,18 +217,18 @@ impl<H: Host> Sequence<H> {
         let has_content = |release: &Release| member.has_content(release, goal);
         let is_due = self.due_version(id).is_some();
         let of_duty = if is_due { None } else { member.recovery.problem.as_ref() };
-        if let Some(problem) = pursuit.retry.problem.as_ref().or(of_duty) {
+        if let Some(problem) = attempts.retry.problem.as_ref().or(of_duty) {
             return failure(problem.clone());
         }
-        let is_about_to_revert = member.leaving == Some(Duty::Revert) && self.state.slot.is_some();
+        let is_about_to_revert = member.must_revert() && self.state.slot.is_some();
         if (member.activity != Activity::Idle || is_about_to_revert) && member.state.trial.is_none() {
-            return if pursuit.is_repairing() { outcome(None) } else { None };
+            return if attempts.is_repairing() { outcome(None) } else { None };
         }
         if is_due {
-            let damage = pursuit.damage.as_ref().map(|message| format!("\n{message}")).unwrap_or_default();
+            let damage = attempts.damage.as_ref().map(|message| format!("\n{message}")).unwrap_or_default();
             return match member.rejection(goal) {
                 Some(rejection) => failure(format!("{}{damage}", rejection.message)),
-                None if pursuit.is_repairing() => outcome(None),
+                None if attempts.is_repairing() => outcome(None),
                 None => None,
             };
         }
@@ -245,7 +243,7 @@ impl<H: Host> Sequence<H> {
             }
             Some(_) => true,
             None if !self.missing(id).is_empty() => {
-                member.leaving.is_none() && member.linked().is_some_and(has_content)
+                member.leaving().is_none() && member.linked().is_some_and(has_content)
             }
             // Being linked was a success only while the service could not start.
             None if !member.has_run() && self.asked(id).is_some() => return outcome(None),
@@ -257,8 +255,8 @@ impl<H: Host> Sequence<H> {
             None => {
                 member.linked() == live
                     && !member.state.must_reload
-                    && pursuit.inspection_ms > 0
-                    && !pursuit.is_unchecked
+                    && attempts.inspection_ms > 0
+                    && !attempts.is_unchecked
             }
         };
         if is_done { outcome(Some(Ok(()))) } else { None }
@@ -286,7 +284,7 @@ impl<H: Host> Sequence<H> {
             Some(_) if member.has_other_name() || self.is_moving(id) => Fit::Inherited,
             Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
             Some(_) => Fit::OtherAttributes,
-            None if self.twins(id).all(|twin| self[twin].linked().is_none()) => Fit::Absent,
+            None if self.other_paths(id).all(|other| self[other].linked().is_none()) => Fit::Absent,
             None => Fit::Inherited,
         }
     }

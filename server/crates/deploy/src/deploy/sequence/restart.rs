@@ -1,7 +1,7 @@
 //! Follows the service's restart counter. Any reload of a name after the counter has risen is that name's restart.
 
-use crate::deploy::sequence::Member;
 use crate::deploy::sequence::host::Host;
+use crate::deploy::sequence::member::Member;
 
 impl<H: Host> Member<H> {
     /// Returns the declared service, if restarting it means anything for this deployment.
@@ -20,6 +20,12 @@ impl<H: Host> Member<H> {
     pub(super) fn due_restart(&self) -> Option<u64> {
         let counter = *self.seen.orders.restarts.get(self.restartable()?)?;
         (counter > self.restarted()?).then_some(counter)
+    }
+
+    /// Returns why the due restart has failed. A further order gets an attempt of its own first.
+    pub(super) fn restart_error(&self) -> Option<&str> {
+        let (counter, message) = self.failed_restart.as_ref()?;
+        (self.due_restart() == Some(*counter)).then_some(message)
     }
 
     /// A restart from before the machine had the service is not for it. So the first counter that it hears asks for nothing.

@@ -3,41 +3,25 @@
 use grapevine_control::rollout::participant::remember;
 use grapevine_control::wire::deploy_report::{Activity, Health};
 use grapevine_control::wire::deploy_state::{FailedTrial, Phase, Rejection, ServiceState};
-use grapevine_control::wire::slot::Proof;
 use shared::wire::deployment::{DeploymentState, Release};
 
-use crate::deploy::sequence::health::CheckId;
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::attempts::Retry;
+use crate::deploy::sequence::check::CheckId;
 use crate::deploy::sequence::host::{Fault, Host, Task};
-use crate::deploy::sequence::planner::{Duty, Found};
-use crate::deploy::sequence::version::Retry;
-use crate::deploy::sequence::{Id, Member, Sequence};
+use crate::deploy::sequence::member::Member;
+use crate::deploy::sequence::planner::blame::Blame;
+use crate::deploy::sequence::planner::{Found, Id};
 use crate::deploy::target::Source;
 
 /// How long the workers of a failed release may still answer after the first pass of the release that replaces it.
 const OVERLAP_MS: u64 = 2000;
 
-impl<H: Host> Member<H> {
-    /// Returns whether it has a version that it would revert if that failed.
-    pub(super) fn is_on_probation(&self) -> bool {
-        self.unproven().is_some() && (self.base().is_some() || !self.stays_linked)
-    }
-
-    /// Records whether the service works with the latest change that was not a trial.
-    pub(super) fn note_result(&mut self, works: bool) {
-        self.pursuit.is_unchecked = false;
-        if self.state.trial.is_none()
-            && let Some(made) = self.state.made.as_mut().filter(|it| it.proof != Proof::Settled)
-        {
-            made.proof = if works { made.proof.max(Proof::None) } else { Proof::Failed };
-        }
-    }
-}
-
 impl<H: Host> Sequence<H> {
     /// A service that is on its way back passes only once it is there. But one table's failure says nothing about another.
     pub(super) fn note_pass(&mut self, check: CheckId, runner: Id) {
         let is_on_its_way = self.state.phase != Phase::Serving && (self.is_starting || self.found() == Found::Ready);
-        if is_on_its_way || !self.family(runner).any(|id| self[id].is_active()) {
+        if is_on_its_way || !self.sharing_check(runner).any(|id| self[id].is_active()) {
             return;
         }
 
@@ -51,7 +35,7 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    pub(super) fn note_failure(&mut self, check: CheckId, fault: Fault) {
+    pub(super) fn note_failure(&mut self, check: CheckId, mut fault: Fault) {
         if self.state == ServiceState::default() && !self[check].members.iter().any(|id| self[*id].is_active()) {
             return;
         }
@@ -63,10 +47,16 @@ impl<H: Host> Sequence<H> {
         // Nor does any check while a version awaits its reload, as after a crash in a slot that has since been revoked.
         let is_unread = self.members.iter().any(|it| it.is_on_probation() && it.state.must_reload);
         let counts = decides && !self.is_held() && (self.is_starting || !(is_unread || self.is_unproven(check)));
+        self[check].error = Some(fault.headline.clone());
         if fault.has_crashed {
             self[check].patience_ms = 0;
+        } else if self.is_starting
+            && let Some(first) = self[check].members.first().filter(|it| self[**it].target.source != Source::ConfigFrom)
+        {
+            let timeout = self[*first].target.deployment.timeout;
+            fault.message = format!("{}\nit did not pass within `timeout` ({timeout:?})", fault.message);
         }
-        if self.now_ms() < self[check].patience_ms || (counts && self.blame(check, &fault.message)) {
+        if self.now_ms() < self[check].patience_ms || (counts && self.reject_blamed(check, &fault.message)) {
             return self[check].doubt();
         }
 
@@ -86,27 +76,16 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Rejects the releases that a failure in the deployments of `check` counts against. Returns whether there are any.
-    ///
-    /// Those of the current change come before a candidate that has already passed, and a candidate before versions, which
-    /// have usually passed elsewhere and get their chance after its revert. Versions fail together.
-    pub(super) fn blame(&mut self, check: CheckId, message: &str) -> bool {
-        if self.members.iter().any(|member| member.leaving == Some(Duty::Revert)) {
+    /// Rejects the releases that a failure of `check` counts against. Returns whether a revert will deal with the failure.
+    pub(super) fn reject_blamed(&mut self, check: CheckId, message: &str) -> bool {
+        let blamed = match self.blame(check) {
+            Blame::Nobody => return false,
             // If the revert is about to begin, the failure needs no report of its own.
-            return self.is_starting;
-        }
-        let suspicion = |id: Id| {
-            let member = &self[id];
-            let rollout = member.state.trial.as_ref().map(|trial| trial.rollout);
-            let is_suspect =
-                member.is_on_probation() || (rollout.is_some() && (member.check == check || self[check].decides));
-            is_suspect.then(|| {
-                (member.is_on_probation() || self.is_changing(id), rollout.is_some() && member.check == check, rollout)
-            })
+            Blame::PendingRevert => return self.is_starting,
+            Blame::Releases(blamed) => blamed,
         };
-        let Some(worst) = self.ids().filter_map(suspicion).max() else { return false };
 
-        for id in self.ids().filter(|id| suspicion(*id) == Some(worst)).collect::<Vec<_>>() {
+        for id in blamed {
             let table = self[check].members.first().filter(|first| self[**first].check != self[id].check);
             let table = table.map(|table| format!("{}: ", self[*table].target.name())).unwrap_or_default();
             self.reject(id, &format!("{table}{message}"));
@@ -126,7 +105,7 @@ impl<H: Host> Sequence<H> {
         let restored = member.state.releases.live.as_ref().map(|live| format!("restored v{}; ", live.version));
         let advice = format!("{message}\n{}push again to retry", restored.unwrap_or_default());
         let rejection = Rejection { file, version, configuration: member.target.fingerprint(), message: advice };
-        member.leaving = Some(Duty::Revert);
+        member.mark_for_revert();
         member.recovery = Retry::default();
         remember(&mut member.state.rejected_revisions, digest);
 
@@ -144,7 +123,7 @@ impl<H: Host> Sequence<H> {
     pub(super) fn abandon(&mut self) {
         for member in self.members.iter_mut().filter(|member| member.state.must_reload) {
             if member.unproven().is_some() || member.state.trial.as_ref().is_some_and(|it| it.soak.is_none()) {
-                member.leaving = Some(Duty::Revert);
+                member.mark_for_revert();
             }
         }
     }
@@ -179,30 +158,6 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Returns whether the service is undrained, passes its checks, and runs what has been linked for it.
-    fn is_back(&self) -> bool {
-        let is_unread = |id: Id| self.is_changing(id) && self[id].reload_failure.is_some();
-        self.state.phase == Phase::Serving && self.found() == Found::Ready && !self.ids().any(is_unread)
-    }
-
-    /// Returns whether a check has passed that began `soak_ms` after the service was back.
-    pub(super) fn has_soaked(&self, soak_ms: u64) -> bool {
-        let Some(since_ms) = self.well_since_ms else { return false };
-        let is_late =
-            |(check, _): (CheckId, Id)| self[check].latest_ms.is_some_and(|(at_ms, _)| at_ms >= since_ms + soak_ms);
-        self.is_back() && (soak_ms == 0 || self.deciding_checks().into_iter().all(is_late))
-    }
-
-    /// A clean stop or a hold cuts a soak short, because the machine may not return for long.
-    fn is_interrupted(&self) -> bool {
-        (self[Id(0)].seen.is_stopping || self.is_held()) && self.is_back()
-    }
-
-    pub(super) fn is_over(&self) -> bool {
-        self.is_interrupted()
-            || (self.has_soaked(self.state.soak_ms) && !self.ids().any(|id| self.awaits_confirmation(id)))
-    }
-
     pub(super) fn review_soak(&mut self) {
         if self.is_back() {
             self.state.slot.iter_mut().for_each(|slot| slot.has_failed = false);
@@ -213,39 +168,17 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Returns the linked release if it is a candidate that has been promoted, or a version that has passed its soak.
-    pub(super) fn passed(&self, id: Id) -> Option<Release> {
-        let member = &self[id];
-        let release = member.current().filter(|it| member.link.leads_to(it))?;
-        if let Some(goal) = member.promotion() {
-            let is_starting = self.is_starting && member.activity == Activity::Activating;
-            let may_accept =
-                !is_starting && !self.is_held() && member.is_usable() && member.leaving != Some(Duty::Revert);
-            return may_accept.then(|| goal.label(release.clone()));
-        }
-
-        let is_working =
-            member.leaving.is_none() && !member.state.must_reload && self[member.check].health == Health::Passed;
-        // A table that has no way back need not wait for another that is failing.
-        let has_passed = || {
-            self.has_soaked(self.state.soak_ms)
-                || self.is_interrupted()
-                || (!member.is_on_probation() && !self.is_starting && self.found() == Found::Failure)
-        };
-        (member.unproven().is_some() && is_working && has_passed()).then(|| release.clone())
-    }
-
     /// Makes the linked release, which works, the live one.
     pub(super) async fn accept(&mut self, id: Id, release: Release) {
         // The service has left the former path, so a return to it is a first release again.
-        for twin in self.twins(id).filter(|twin| self[*twin].target.removal.is_some()).collect::<Vec<_>>() {
-            let twin = &mut self[twin];
-            let previous = twin.current().cloned().or(twin.state.releases.previous.take());
-            twin.state.releases = DeploymentState { previous, ..DeploymentState::default() };
-            twin.state.trial = None;
-            twin.state.partners.clear();
-            twin.state.replaced = None;
-            twin.leaving = None;
+        for other in self.other_paths(id).filter(|other| self[*other].target.removal.is_some()).collect::<Vec<_>>() {
+            let other = &mut self[other];
+            let previous = other.current().cloned().or(other.state.releases.previous.take());
+            other.state.releases = DeploymentState { previous, ..DeploymentState::default() };
+            other.state.trial = None;
+            other.state.partners.clear();
+            other.state.replaced = None;
+            other.unmark();
         }
 
         let member = &mut self[id];
@@ -258,7 +191,7 @@ impl<H: Host> Sequence<H> {
         member.log_live(&release);
         // A candidate that has failed here may yet be promoted.
         let failed_trial = member.state.failed_trial.take().filter(|it| it.rejection.version > release.version);
-        member.pardon();
+        member.forget_rejections();
         member.state.failed_trial = failed_trial;
         member.note_live(&release);
 
@@ -266,7 +199,7 @@ impl<H: Host> Sequence<H> {
         member.state.releases = DeploymentState { live: Some(release), previous, pending: None };
         member.state.trial = None;
         member.state.name = Some(member.target.name().to_string());
-        member.leaving = None;
+        member.unmark();
         member.recovery = Retry::default();
         member.must_prune = true;
     }

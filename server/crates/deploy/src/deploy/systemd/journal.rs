@@ -22,21 +22,28 @@ const LINES_AFTER_ERROR: usize = 3;
 const MIN_SECRET_BYTES: usize = 6;
 /// Time for the journal to store the last output.
 const LAG: Duration = Duration::from_millis(150);
+/// The `MESSAGE_ID` with which systemd logs that an invocation has ended successfully.
+const UNIT_SUCCESS: &str = "7ad2d189f7e94e70a38c781354912448";
 
-/// Logs the end of the output of `invocation`, or if that is empty, of the unit since a Unix time. Returns the line that is
-/// most likely to explain the failure, followed by its context.
-pub(super) async fn cause(target: &Target, unit: &Unit, invocation: &str, since_ms: u64) -> Option<String> {
-    let mut args = ["--no-pager", "--quiet", "--output=cat", "--lines=200"].map(str::to_owned).to_vec();
-    if invocation.is_empty() {
-        args.extend([format!("--unit={unit}"), format!("--since=@{}.{:03}", since_ms / 1000, since_ms % 1000)]);
-    } else {
-        // The second field selects systemd's own messages, which have the exit status.
-        args.extend([
-            format!("_SYSTEMD_INVOCATION_ID={invocation}"),
-            "+".to_owned(),
-            format!("INVOCATION_ID={invocation}"),
-        ]);
-    }
+fn arguments(filters: impl IntoIterator<Item = String>) -> Vec<String> {
+    ["--no-pager", "--quiet", "--output=cat", "--lines=200"].map(str::to_owned).into_iter().chain(filters).collect()
+}
+
+/// Returns whether an invocation has ended successfully. systemd forgets that when it starts the next one.
+pub(super) async fn has_succeeded(invocation: &str) -> bool {
+    let args = arguments([format!("INVOCATION_ID={invocation}"), format!("MESSAGE_ID={UNIT_SUCCESS}")]);
+    sleep(LAG).await;
+    output("journalctl", &args).await.is_ok_and(|text| !text.trim().is_empty())
+}
+
+/// Logs the end of the unit's output between two Unix times. Returns the line that is most likely to explain the failure,
+/// followed by its context.
+///
+/// The journal cannot select it by its invocation: a line that it reads after the process has exited lacks that field.
+pub(super) async fn cause(target: &Target, unit: &Unit, since_ms: u64, until_ms: Option<u64>) -> Option<String> {
+    let time = |option, ms: u64| format!("--{option}=@{}.{:03}", ms / 1000, ms % 1000);
+    let until = until_ms.map(|ms| time("until", ms));
+    let args = arguments([format!("--unit={unit}"), time("since", since_ms)].into_iter().chain(until));
 
     sleep(LAG).await;
     let mut text = redact(&strip_str(&output("journalctl", &args).await.ok()?).to_string());

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::slice;
 use std::time::Duration;
@@ -10,18 +10,19 @@ use std::time::Duration;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_control::wire::systemd::{PortDrain, Unit};
 use shared::format::counted;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::deploy::systemd::systemctl;
 use crate::hook::executable::locate;
 
-const MAX_WAIT: Duration = Duration::from_secs(30);
-/// All new clients wait for as long, and repeat their SYN ever more rarely.
-const MAX_DELAYING_WAIT: Duration = Duration::from_secs(10);
+/// Long enough for most requests that have begun.
+const HURRIED_WAIT: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The kernel's numbers for ESTABLISHED and SYN-RECV.
 const OPEN_STATES: [&str; 2] = ["01", "03"];
 const LISTEN_STATE: &str = "0A";
+/// No machine has this address.
+const OTHER_HOST: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 pub(super) async fn check(drain: PortDrain) -> Result<(), String> {
     let unit = drain.unit();
@@ -51,8 +52,19 @@ pub(super) async fn open(unit: Unit) -> Result<(), String> {
 }
 
 /// Returns a warning if connections remain. The change proceeds nevertheless, because they may never end.
-pub(super) async fn wait(drain: PortDrain, timeout: Duration) -> Result<(), String> {
-    let limit = timeout.min(if drain.delays { MAX_DELAYING_WAIT } else { MAX_WAIT });
+pub(super) async fn wait(drain: PortDrain, limit: Duration, hurry: impl Future<Output = ()>) -> Result<(), String> {
+    let shortest = Instant::now() + HURRIED_WAIT;
+    let hurried = async {
+        hurry.await;
+        sleep_until(shortest).await;
+    };
+    tokio::select! {
+        result = wait_until_closed(drain, limit) => result,
+        () = hurried => Ok(()),
+    }
+}
+
+async fn wait_until_closed(drain: PortDrain, limit: Duration) -> Result<(), String> {
     let deadline = Instant::now() + limit;
     let port = drain.port;
     // The kernel's list can skip an entry while others are being deleted, so one empty reading proves nothing.
@@ -70,8 +82,8 @@ pub(super) async fn wait(drain: PortDrain, timeout: Duration) -> Result<(), Stri
 
         if open > 0 && Instant::now() >= deadline {
             return Err(format!(
-                "port {port} still had {} after a drain of {limit:?}; the likely cause is keep-alive, so turn that off \
-                 in the service or its load balancer",
+                "port {port} still had {} after a drain of {limit:?}; for long requests, raise `drain.wait`, and for idle \
+                 connections, turn keep-alive off in the service or its load balancer",
                 counted(open, "open connection")
             ));
         }
@@ -79,13 +91,29 @@ pub(super) async fn wait(drain: PortDrain, timeout: Duration) -> Result<(), Stri
 }
 
 /// Returns a warning if the drain has had no effect.
-pub(super) async fn describe_unused(PortDrain { port, .. }: PortDrain) -> Option<String> {
-    let is_listener = move |line: &str| {
-        let mut fields = line.split_whitespace();
-        Some(address(fields.nth(1)?)?.port() == port.get() && fields.nth(1)? == LISTEN_STATE)
-    };
-    let listeners = spawn_blocking(move || count(is_listener)).await.ok()?.ok()?;
-    (listeners == 0).then(|| format!("nothing listens on the drained port {port}; set `drain` to the service's port"))
+pub(super) async fn describe_unused(drain: PortDrain) -> Option<String> {
+    let port = drain.port;
+    let is_drained = move |line: &str| Some(!drain.admits(OTHER_HOST, listener(drain, line)?));
+    let is_exempt = move |line: &str| Some(!is_drained(line)?);
+    let counts = spawn_blocking(move || io::Result::Ok((count(is_drained)?, count(is_exempt)?)));
+
+    match counts.await.ok()?.ok()? {
+        (0, 0) => Some(format!("nothing listens on the drained port {port}; set `drain` to the service's port")),
+        (0, _) if drain.delays => Some(format!(
+            "the drain of port {port} exempts the loopback address of its service; listen on all addresses, and let a local proxy dial 127.0.0.2"
+        )),
+        (0, _) => Some(format!(
+            "the drain of port {port} has no effect, because its service listens only on loopback; drain the port of its proxy"
+        )),
+        _ => None,
+    }
+}
+
+/// Returns the address of a socket that listens on the port.
+fn listener(drain: PortDrain, line: &str) -> Option<IpAddr> {
+    let mut fields = line.split_whitespace();
+    let local = address(fields.nth(1)?)?;
+    (local.port() == drain.port.get() && fields.nth(1)? == LISTEN_STATE).then_some(local.ip())
 }
 
 /// Counts the lines of the kernel's lists of sockets that match.

@@ -43,8 +43,8 @@ pub(super) async fn check(target: &Target, release: &Path) -> Result<(), String>
     Ok(())
 }
 
-/// Compares the content, because systemd compares only times.
-pub(super) async fn install(systemd: &Systemd) -> Result<(), String> {
+/// Compares the content, because systemd compares only times. Unless the caller `restarts` the units, it leaves them running.
+pub(super) async fn install(systemd: &Systemd, restarts: bool) -> Result<(), String> {
     let mut has_changed = false;
     for (unit, source) in systemd.unit_files.clone() {
         let path = installed_path(&unit);
@@ -52,6 +52,9 @@ pub(super) async fn install(systemd: &Systemd) -> Result<(), String> {
         if !systemd.units.contains(&unit) && !unit.is_template() && !source.exists() && is_own(&path) {
             retire(&unit).await?;
             continue;
+        }
+        if unit.is_socket() && !unit.is_template() {
+            stop_outdated_socket(&unit, path.clone(), source.clone()).await?;
         }
         has_changed |= blocking(move || update(&path, &source))
             .await
@@ -70,7 +73,41 @@ pub(super) async fn install(systemd: &Systemd) -> Result<(), String> {
             systemctl::run("daemon-reload", &[]).await?;
         }
     }
+
+    for socket in installed_units(systemd).into_iter().filter(|unit| unit.is_socket() && is_published(systemd, unit)) {
+        start_socket(systemd, socket, restarts).await?;
+    }
     Ok(())
+}
+
+/// `daemon-reload` closes a socket whose address has changed, and leaves its unit active. So it stops before its file changes.
+async fn stop_outdated_socket(socket: &Unit, path: PathBuf, source: PathBuf) -> Result<(), String> {
+    let is_outdated = blocking(move || Ok(fs::read_to_string(path).ok() != Some(read(&source)?))).await;
+    if is_outdated.unwrap_or(false) && !systemctl::show(socket).await?.has_ended() {
+        systemctl::run("stop", slice::from_ref(socket)).await?;
+    }
+    Ok(())
+}
+
+/// systemd refuses to start a socket while its service runs.
+async fn start_socket(systemd: &Systemd, socket: &Unit, restarts: bool) -> Result<(), String> {
+    let status = systemctl::show(socket).await?;
+    if status.is_active() {
+        return Ok(());
+    }
+
+    for service in &status.triggers {
+        if !systemctl::show(service).await?.has_ended() {
+            systemctl::run("stop", slice::from_ref(service)).await?;
+        }
+    }
+    // After a crash loop, the first connection would find the service's starts used up, which fails the socket too.
+    drop(systemctl::run("reset-failed", &[slice::from_ref(socket), &status.triggers].concat()).await);
+    let started = systemctl::run("start", slice::from_ref(socket)).await;
+    started.map_err(|_reason| format!("{socket} failed to start; see `journalctl -u {socket}`"))?;
+
+    let stopped: Vec<_> = status.triggers.into_iter().filter(|service| systemd.units.contains(service)).collect();
+    if restarts || stopped.is_empty() { Ok(()) } else { systemctl::run("start", &stopped).await }
 }
 
 /// Starts what the next boot would, such as a timer, or a worker that is not in `unit` yet.

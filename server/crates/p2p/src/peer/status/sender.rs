@@ -149,6 +149,7 @@ impl Channel {
                 | ToMachine::Ties(..)
                 | ToMachine::Restart(..)
                 | ToMachine::Drain(_)
+                | ToMachine::Urgent(_)
                 | ToMachine::Grant(_)
                 | ToMachine::Settled(..)
                 | ToMachine::End(_)

@@ -1,5 +1,7 @@
 //! Commits the members of a set in one transaction.
 
+use std::collections::BTreeMap;
+
 use grapevine_base::names::name_key;
 use grapevine_control::wire::set::{Companion, Tie};
 use rusqlite::params;
@@ -98,14 +100,27 @@ impl StoreInner {
     ) -> Result<Committed<Vec<Outcome>>, CommitError> {
         let mut committed = Committed::unchanged(());
         let mut planned = Vec::new();
+        let mut missing = BTreeMap::new();
         for (request, content) in members {
             let fingerprint = idempotency::fingerprint(&request, Some(&content));
             let (latest, released) = self.lock_target(sql, &request)?;
             let latest = latest.ok_or(StoreError::NotFound)?;
-            let source = Source::of(sql, content, Some(&latest))?;
+            let source = match Source::of(sql, content, Some(&latest)) {
+                Err(CommitError::NotKept(name)) => {
+                    missing.insert(latest.id, name);
+                    continue;
+                }
+                source => source?,
+            };
             let plan = self.plan(sql, &request, Some(latest.clone()), Some(source.hash()), None)?;
             committed = committed.releasing(released);
             planned.push(Planned { request, fingerprint, latest, source, plan });
+        }
+
+        // Suppose that two pushes have each replaced an upload of the other. The one that has kept the oldest file's goes on.
+        if let Some((file, name)) = missing.pop_first() {
+            let has_lead = planned.iter().any(|it| it.latest.id < file);
+            return Err(if has_lead { CommitError::Displaced(name) } else { CommitError::NotKept(name) });
         }
 
         if planned.iter().any(Planned::is_changing) {

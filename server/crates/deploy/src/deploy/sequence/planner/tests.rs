@@ -20,7 +20,7 @@ fn duty(id: Id, duty: Duty) -> Move {
 }
 
 fn asks(moves: &[Move]) -> Next {
-    Next::Wait(Wait::Slot(moves.to_vec()))
+    Next::Wait(Wait::Slot(Request::Change(moves.to_vec())))
 }
 
 fn changes(permit: Permit, moves: &[Move]) -> Next {
@@ -57,7 +57,10 @@ impl Situation {
     }
 
     fn granting(self, asked: &[Move], names: &[Id]) -> Self {
-        Self { answer: Answer::Granted { asked: asked.to_vec(), names: names.to_vec(), permit: TURN }, ..self }
+        Self {
+            answer: Answer::Granted { asked: Request::Change(asked.to_vec()), names: names.to_vec(), permit: TURN },
+            ..self
+        }
     }
 
     /// The service has its slot, and has been reloaded with the new release of `id`.
@@ -104,7 +107,7 @@ fn failing_check_is_no_reason_to_go_ahead() {
 #[test]
 fn machine_waits_without_a_server() {
     let cut_off = Situation { answer: Answer::Silence, ..serving().pushed(CODE) };
-    assert_eq!(plan(&cut_off), Next::Wait(Wait::Server(vec![take(CODE)])));
+    assert_eq!(plan(&cut_off), Next::Wait(Wait::Server(Request::Change(vec![take(CODE)]))));
 }
 
 #[test]
@@ -290,10 +293,30 @@ fn trial_brings_the_rejected_version_that_its_base_is_tied_to() {
 }
 
 #[test]
+fn version_does_not_repeat_the_revision_in_which_its_tie_has_failed() {
+    let tied = Want { after: vec![ENV], ..Want::default() };
+    assert_eq!(plan(&serving().wanting(CODE, tied).rejected(ENV, NEW)), Next::Wait(Wait::Idle));
+}
+
+#[test]
 fn retried_trial_repeats_the_revision_in_which_it_has_failed() {
     let retry = Want { origin: Origin::Trial, after: vec![ENV], ..Want::default() };
     let behind = serving().wanting(CODE, retry).rejected(ENV, NEW);
     assert_eq!(plan(&behind), changes(Permit::Trial, &[take(CODE), take(ENV)]));
+}
+
+#[test]
+fn members_of_a_set_are_linked_together_before_a_first_start() {
+    let early = |other| Want { origin: Origin::Early, after: vec![other], ..Want::default() };
+    let set = serving().wanting(CODE, early(ENV)).wanting(ENV, early(CODE));
+    assert_eq!(plan(&set), changes(Permit::Incomplete, &[take(CODE), take(ENV)]));
+}
+
+#[test]
+fn name_that_starts_the_service_brings_the_rest_of_its_set() {
+    let last = Want { after: vec![ENV], ..Want::default() };
+    let early = Want { origin: Origin::Early, after: vec![CODE], ..Want::default() };
+    assert_eq!(plan(&serving().wanting(CODE, last).wanting(ENV, early)), asks(&[take(CODE), take(ENV)]));
 }
 
 #[test]
@@ -309,12 +332,58 @@ fn service_that_was_down_and_is_undrained_takes_a_release_only_if_it_fails_again
 
 #[test]
 fn drain_goes_before_a_version_and_then_keeps_the_service_as_it_is() {
-    let mut ordered = serving().pushed(ENV).with(CODE, |it| it.duty = Some(Duty::Drain));
-    assert_eq!(plan(&ordered), asks(&[duty(CODE, Duty::Drain)]));
+    let mut ordered = Situation { drain: Drain::Due(CODE), ..serving().pushed(ENV) };
+    assert_eq!(plan(&ordered), Next::Wait(Wait::Slot(Request::Drain(CODE))));
 
-    ordered.state =
-        ServiceState { phase: Phase::Drained, maintenance: Maintenance::Drained, ..ServiceState::default() };
+    ordered.answer = Answer::Granted { asked: Request::Drain(CODE), names: vec![CODE], permit: TURN };
+    assert_eq!(plan(&ordered), Next::BeginMaintenance(TURN));
+
+    ordered.drain = Drain::Nothing;
     ordered.standing = Standing::Exempt(Permit::NoPolicy);
-    assert_eq!(plan(&ordered), Next::Wait(Wait::Held));
-    assert_eq!(plan(&Situation { mode: Mode::Ending, ..ordered }), Next::End);
+    for (maintenance, may_drain, next) in [
+        (Maintenance::Draining, true, Next::Drain),
+        (Maintenance::Draining, false, Next::Wait(Wait::Held)),
+        (Maintenance::Drained, true, Next::Wait(Wait::Held)),
+    ] {
+        ordered.state.maintenance = maintenance;
+        assert_eq!(plan(&Situation { may_drain, ..ordered.clone() }), next);
+    }
+
+    ordered.mode = Mode::Ending;
+    assert_eq!(plan(&ordered), Next::End);
+    assert_eq!(plan(&Situation { drain: Drain::Lifted, ..ordered }), Next::EndMaintenance);
+}
+
+#[test]
+fn grant_for_a_change_begins_no_maintenance() {
+    let granted = serving().pushed(CODE).granting(&[take(CODE)], &[CODE]);
+    assert_eq!(plan(&Situation { drain: Drain::Due(CODE), ..granted }), Next::Wait(Wait::Slot(Request::Drain(CODE))));
+}
+
+#[test]
+fn drain_needs_no_grant_if_the_service_has_a_slot_or_no_users() {
+    for (situation, drain, permit) in [
+        (failed_holder(), Drain::Due(CODE), Permit::Unfinished),
+        (Situation { standing: Standing::Exempt(Permit::Down), ..serving() }, Drain::Due(CODE), Permit::Down),
+        (serving(), Drain::Unused, Permit::Unused),
+    ] {
+        assert_eq!(plan(&Situation { drain, ..situation }), Next::BeginMaintenance(permit));
+    }
+}
+
+#[test]
+fn drain_that_cannot_begin_hides_no_revert() {
+    for mode in [Mode::InDoubt, Mode::Ending] {
+        let ordered = Situation { mode, drain: Drain::Due(CODE), ..failed_holder().owing(CODE, Duty::Revert) };
+        assert_eq!(plan(&ordered), changes(Permit::Unfinished, &[duty(CODE, Duty::Revert)]));
+    }
+}
+
+#[test]
+fn change_that_no_check_can_judge_fails_only_once_no_step_is_left() {
+    let unchecked = Situation { lacks_check: true, ..serving().changing(CODE, Phase::Drained, Found::Nothing) };
+    assert_eq!(plan(&unchecked), Next::GiveUp);
+
+    let moved = unchecked.wanting(CODE, Want { unpacking: Unpacking::Due, ..Want::default() });
+    assert_eq!(plan(&moved), Next::Unpack(CODE));
 }

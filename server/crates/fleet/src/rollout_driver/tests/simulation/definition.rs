@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::policy::Policy;
-use grapevine_deploy::deploy::target::{HealthCheck, Removal, Service, Source, Target};
+use grapevine_control::wire::systemd::{PortDrain, Systemd};
+use grapevine_deploy::deploy::target::{HealthCheck, Removal, Service, Source, Target, UrlOptions};
 use grapevine_deploy::deploy::{Deployment, Program};
-use shared::rng::Rng;
 use shared::wire::deployment::Attributes;
 use shared::wire::status::NameKey;
+
+use super::script::{Mode, Op, STRICT, Setup};
 
 pub(crate) const TIMEOUT_MS: u64 = 20_000;
 /// Indices of [`NAMES`]. The code has the shared path, and the key is added and removed.
@@ -20,8 +22,6 @@ pub(crate) const FLEET: usize = 3;
 pub(crate) static NAMES: LazyLock<[QualifiedName; 4]> =
     LazyLock::new(|| ["ci/site", "ci/env", "ci/key", "ci/fleet"].map(|name| name.parse().unwrap()));
 pub(crate) static KEYS: LazyLock<[NameKey; 4]> = LazyLock::new(|| NAMES.each_ref().map(QualifiedName::key));
-/// The service does not work with a release that has this mode.
-pub(crate) const BROKEN_MODE: u32 = 0;
 const WRONG_CHECK: &str = "/wrong";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,14 +35,18 @@ pub(crate) struct Definition {
     /// Whether the code comes `after` the settings.
     pub(crate) has_after: bool,
     pub(crate) has_ready: bool,
+    pub(crate) has_url: bool,
+    /// Like `port_drain`, it has an effect only on a declared service.
+    pub(crate) has_unit: bool,
+    pub(crate) port_drain: Option<PortDrain>,
     pub(crate) shares: bool,
     pub(crate) is_check_wrong: bool,
     /// Has an effect only on a declared service.
     pub(crate) is_removed: bool,
     /// Counts the changes of the commands that do not identify the service.
     pub(crate) checks: u32,
-    pub(crate) paths: [u64; 3],
-    pub(crate) modes: [Option<u32>; 3],
+    pub(crate) paths: [u32; 3],
+    pub(crate) modes: [Mode; 3],
 }
 
 pub(crate) fn index_of(target: &Target) -> usize {
@@ -50,10 +54,80 @@ pub(crate) fn index_of(target: &Target) -> usize {
 }
 
 pub(crate) fn has_wrong_check(target: &Target) -> bool {
-    matches!(&target.health, Some(HealthCheck::Command(program)) if program.path.as_os_str() == WRONG_CHECK)
+    match &target.health {
+        Some(HealthCheck::Command(program)) => program.path.as_os_str() == WRONG_CHECK,
+        Some(HealthCheck::Url(url, _)) => url.contains(WRONG_CHECK),
+        None => false,
+    }
+}
+
+/// Returns the one deployment of the service `worker`, whose definition never changes.
+pub(crate) fn worker_target() -> Target {
+    let mut target = Definition { policy: Some(STRICT.policy()), ..Definition::default() }.targets().remove(CODE);
+    let program = |path: &str| Some(Program { path: path.into(), args: Vec::new() });
+    target.deployment.path = "/worker/0".into();
+    target.deployment.reload = program("/reload-worker");
+    target.drain = program("/drain-worker");
+    target.service =
+        target.service.map(|it| Service { name: "worker".to_owned(), reload: program("/reload-worker"), ..it });
+    target
 }
 
 impl Definition {
+    /// The policy is that of a declared service.
+    pub(crate) fn new(setup: &[Setup], policy: Option<Policy>) -> Self {
+        let has = |option| setup.contains(&option);
+        let port_drain = PortDrain { port: 8080.try_into().unwrap(), delays: has(Setup::DelayDrain) };
+        Self {
+            policy,
+            is_published: has(Setup::Fleet),
+            has_after: has(Setup::After),
+            has_ready: has(Setup::Ready),
+            has_url: has(Setup::Url),
+            has_unit: has(Setup::Unit),
+            port_drain: (port_drain.delays || has(Setup::PortDrain)).then_some(port_drain),
+            shares: has(Setup::Shares),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether `op` is an edit.
+    pub(crate) fn edit(&mut self, op: Op) -> bool {
+        match op {
+            Op::AddKey | Op::RemoveKey => self.has_key = op == Op::AddKey,
+            Op::SetAfter(has_after) => self.has_after = has_after,
+            // The revert of a fleet configuration would end the sharing, which the simulated disk does not model.
+            Op::Share => self.shares |= !self.is_published,
+            Op::BreakCheck | Op::FixCheck => self.is_check_wrong = op == Op::BreakCheck,
+            Op::EditCommands => self.checks += 1,
+            Op::Move(part, path) => self.paths[part as usize] = path,
+            Op::Chmod(part, mode) => self.modes[part as usize] = mode,
+            Op::RemoveService | Op::RestoreService => self.is_removed = op == Op::RemoveService,
+            Op::Declare(rules) => self.policy = Some(rules.policy()),
+            Op::Undeclare => self.policy = None,
+            _ => return false,
+        }
+        true
+    }
+
+    fn health(&self) -> HealthCheck {
+        let path = if self.is_check_wrong { WRONG_CHECK } else { "/health" };
+        if self.has_url {
+            HealthCheck::Url(format!("http://127.0.0.1:8080{path}?{}", self.checks), UrlOptions::default())
+        } else {
+            HealthCheck::Command(Program { path: path.into(), args: vec![self.checks.to_string()] })
+        }
+    }
+
+    fn systemd(&self) -> Systemd {
+        let units = Vec::from_iter(self.has_unit.then(|| "shop".parse().unwrap()));
+        if self.policy.is_some() {
+            Systemd { units, drain: self.port_drain, ..Systemd::default() }
+        } else {
+            Systemd::default()
+        }
+    }
+
     pub(crate) fn names(&self) -> std::ops::Range<usize> {
         0..if self.has_key { KEY + 1 } else { KEY }
     }
@@ -75,12 +149,12 @@ impl Definition {
                 check: Some(program("/check", self.checks)),
                 reload: reload.clone(),
                 timeout: Duration::from_millis(TIMEOUT_MS),
-                attributes: Attributes { mode: self.modes[index], ..Attributes::default() },
+                attributes: Attributes { mode: self.modes[index].bits(), ..Attributes::default() },
             };
-            let health = program(if self.is_check_wrong { WRONG_CHECK } else { "/health" }, self.checks);
             Target {
                 shared: Vec::from_iter((self.shares && index == CODE).then(|| ".env".parse().unwrap())),
-                health: Some(HealthCheck::Command(health)),
+                health: Some(self.health()),
+                systemd: self.systemd(),
                 ready: self.has_ready.then(|| HealthCheck::Command(program("/ready", 0))),
                 drain: Some(program("/drain", 0)),
                 undrain: Some(program("/undrain", self.checks)),
@@ -94,26 +168,9 @@ impl Definition {
         self.names().map(target).collect()
     }
 
-    /// Makes any change but that of the policy.
-    pub(crate) fn change(&mut self, rng: &mut Rng) {
-        let index = rng.pick(self.names()).unwrap();
-        match rng.below(10) {
-            _ if self.is_removed && rng.chance(1, 2) => self.is_removed = false,
-            9 => self.is_removed = rng.chance(1, 2),
-            0 | 1 => self.has_key ^= true,
-            2 => self.has_after ^= true,
-            // The revert of a fleet configuration would end the sharing, which the simulated disk does not model.
-            3 => self.shares |= !self.is_published,
-            4 => self.is_check_wrong ^= true,
-            5 => self.checks += 1,
-            6 | 7 => self.paths[index] = rng.below(3),
-            _ => self.modes[index] = rng.pick([None, Some(0o640), Some(BROKEN_MODE)]).unwrap(),
-        }
-    }
-
     pub(crate) fn correct(&mut self) {
         self.is_check_wrong = false;
         self.is_removed = false;
-        self.modes = self.modes.map(|mode| mode.filter(|mode| *mode != BROKEN_MODE));
+        self.modes = self.modes.map(|mode| if mode == Mode::Broken { Mode::Unset } else { mode });
     }
 }

@@ -1,16 +1,16 @@
-//! Lets a real sequence run on a simulated machine. Each step takes a random time, and the peer may die in it.
+//! Lets a real sequence run on a simulated machine. Each step takes time, and the peer may die in it.
 
 use std::future::{pending, poll_fn};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::State;
 use grapevine_control::wire::slot::{Outage, ServiceReport};
 use grapevine_control::wire::trial::{Failure, Progress};
 use grapevine_deploy::deploy::sequence::host::{Fault, Fit, Goal, Host, Link, Repair, Report, Task, Wanted};
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::target::{HealthCheck, Target};
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
@@ -18,25 +18,79 @@ use parking_lot::Mutex;
 use shared::wire::deployment::Release;
 
 use super::definition::{FLEET, TIMEOUT_MS, has_wrong_check, index_of};
-use super::machine::{Flaw, Machine, OldRule};
+use super::machine::{Machine, OldRule};
+use super::script::{Event, Flaw};
+use super::timing::TICK_MS;
+use shared::gossip::runtime::millis;
+
+const HURRIED_WAIT_MS: u64 = 2000;
+const STOP_TIMEOUT_MS: u64 = 90_000;
+
+pub(crate) type Process = Pin<Box<dyn Future<Output = Vec<Arc<Target>>>>>;
+
+/// Runs a sequence until it waits. Returns its result if it has ended.
+pub(crate) fn poll(process: &mut Option<Process>) -> Option<Vec<Arc<Target>>> {
+    let Poll::Ready(ended) = process.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
+        return None;
+    };
+    *process = None;
+    Some(ended)
+}
 
 /// One deployment's access to the machine.
 #[derive(Debug, Clone)]
 pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Arc<Target>);
 
 impl Handle {
-    /// Takes up to `longest_ms`, and never completes if the peer dies here.
-    async fn step(&self, longest_ms: u64) {
+    /// Never completes if the peer dies here.
+    async fn step(&self, usual_ms: u64, longest_ms: u64) {
         let until_ms = {
             let mut machine = self.0.lock();
             machine.steps_in_tick += 1;
             assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
             machine.dies_in = machine.dies_in.map(|steps| steps.saturating_sub(1));
-            let pause_ms = if machine.rng.chance(1, 2) { 0 } else { machine.rng.below(longest_ms + 1) };
+            let pause_ms = machine.timing.pause_ms(usual_ms, longest_ms);
             (machine.dies_in != Some(0)).then_some(machine.now_ms + pause_ms)
         };
         let Some(until_ms) = until_ms else { return pending().await };
+        self.sleep(until_ms).await;
+    }
+
+    async fn sleep(&self, until_ms: u64) {
         poll_fn(|_| if self.now_ms() >= until_ms { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
+    fn note(&self, event: Event) {
+        if index_of(&self.1) != FLEET {
+            self.0.lock().events.push(event);
+        }
+    }
+
+    /// The command waits for the former process to stop. If it times out, the restart still continues.
+    async fn reload(&self, release: &Release) -> bool {
+        let is_loaded = self.0.lock().reload(&self.1, release);
+        let deadline_ms = self.now_ms() + TIMEOUT_MS + self.stop_ms();
+        let start_ms = self.0.lock().start_ms();
+        self.sleep(start_ms.min(deadline_ms)).await;
+        is_loaded && start_ms <= deadline_ms
+    }
+
+    fn stop_ms(&self) -> u64 {
+        if self.1.systemd.units.is_empty() { 0 } else { STOP_TIMEOUT_MS }
+    }
+
+    fn fault(&self, step: Step) -> Fault {
+        let machine = self.0.lock();
+        let is_health = step == Step::Health && index_of(&self.1) != FLEET;
+        let is_url = matches!(self.1.health, Some(HealthCheck::Url(..)));
+        Fault {
+            headline: "failed".to_owned(),
+            message: format!("{step:?} failed"),
+            is_refused: (is_health && is_url && machine.is_gone())
+                || machine.old_rule == Some(OldRule::FailedCheckNeedsNoSlot),
+            has_crashed: is_health && !self.1.systemd.units.is_empty() && machine.has_unit_crashed(),
+            has_timed_out: false,
+        }
     }
 
     async fn run_built_in(&self, step: Step) -> bool {
@@ -57,9 +111,9 @@ impl Handle {
     async fn check_health(&self) -> bool {
         let started_ms = self.now_ms();
         let deadline_ms = started_ms + TIMEOUT_MS;
-        let poll = |_: &mut std::task::Context<'_>| {
+        let poll = |_: &mut Context<'_>| {
             let mut machine = self.0.lock();
-            let is_wrong = has_wrong_check(&self.1) || machine.now_ms < machine.faults.check_ms;
+            let is_wrong = has_wrong_check(&self.1) || machine.now_ms < machine.faults.check_ms[index_of(&self.1)];
             let result = if is_wrong { Some(false) } else { machine.health() };
             let result = result.or((machine.now_ms >= deadline_ms).then_some(false));
             if result == Some(true) {
@@ -82,15 +136,20 @@ impl Host for Handle {
     }
 
     fn wanted(&self) -> Wanted {
-        let machine = &mut *self.0.lock();
-        let name = index_of(&self.1);
-        let wanted = machine.wanted[name].clone();
-        if name != FLEET
-            && let Some(arrived_ms) = machine.marks.get(&wanted.orders.hold)
-        {
-            machine.interrupted_ms = machine.interrupted_ms.max(*arrived_ms);
+        Wanted {
+            stop_ms: self.stop_ms(),
+            ..{
+                let machine = &mut *self.0.lock();
+                let name = index_of(&self.1);
+                let wanted = machine.wanted[name].clone();
+                if name != FLEET
+                    && let Some(arrived_ms) = machine.marks.get(&wanted.orders.hold)
+                {
+                    machine.interrupted_ms = machine.interrupted_ms.max(*arrived_ms);
+                }
+                wanted
+            }
         }
-        wanted
     }
 
     async fn changed(&self, revision: u64, until_ms: u64) {
@@ -139,14 +198,22 @@ impl Host for Handle {
             report.slot = None;
             report.outage = None;
         }
-        if machine.services.set(vec![usize::from(index_of(&self.1) == FLEET)], report.clone()) {
+
+        let is_configuration = index_of(&self.1) == FLEET;
+        let before = machine.services.combined().services.first().cloned().unwrap_or_default();
+        if machine.services.set(vec![usize::from(is_configuration)], report.clone()) {
+            let events = [
+                (Event::Asks, report.request.is_some() && report.request != before.request),
+                (Event::GivesUp, report.outage == Some(Outage::Failed) && report.outage != before.outage),
+                (Event::ReturnsSlot, report.slot.is_none() && before.slot.is_some()),
+            ];
+            machine.events.extend(events.into_iter().filter(|(_, is_new)| *is_new && !is_configuration).map(|it| it.0));
             machine.trace(|| format!("{report:?}"));
             machine.review_services();
         }
     }
 
     async fn observe(&self) -> Link {
-        self.step(0).await;
         self.0.lock().disk.place(&self.1.deployment.path).link.clone().map_or(Link::Missing, Link::To)
     }
 
@@ -155,9 +222,11 @@ impl Host for Handle {
     }
 
     async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
-        self.step(1500).await;
+        self.note(Event::Unpacks);
+        self.step(2 * TICK_MS, 1500).await;
         let mut machine = self.0.lock();
-        let dir = format!("v{}-{:x}", goal.update.version, machine.rng.any());
+        machine.unpacked += 1;
+        let dir = format!("v{}-{}", goal.update.version, machine.unpacked);
         let release = Release {
             dir: dir.clone(),
             is_directory: true,
@@ -172,9 +241,9 @@ impl Host for Handle {
     }
 
     async fn revive(&self, _goal: &Goal, release: &Release) -> Option<String> {
-        self.step(200).await;
+        self.step(0, 200).await;
         let mut machine = self.0.lock();
-        let is_intact = machine.disk.is_revivable(&self.1, &release.dir) && machine.rng.chance(4, 5);
+        let is_intact = machine.disk.is_revivable(&self.1, &release.dir) && machine.timing.happens(true, 80);
         is_intact.then(|| release.dir.clone())
     }
 
@@ -183,53 +252,76 @@ impl Host for Handle {
     }
 
     async fn is_stale(&self, _unpacked: &String) -> bool {
-        self.0.lock().rng.chance(1, 10)
+        self.0.lock().timing.happens(false, 10)
     }
 
     async fn drift(&self, _live: &Release, _goal: Option<&Goal>) -> Result<Option<Drift>, String> {
-        self.step(200).await;
+        self.step(0, 200).await;
         Ok(None)
     }
 
     async fn review_processes(&self) {}
 
     async fn perform(&self, task: Task<String>) -> Result<(), String> {
-        self.step(if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
+        self.step(0, if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
         self.0.lock().perform(&self.1, task);
         Ok(())
     }
 
+    async fn await_connections(&self, hurry: impl Future<Output = ()> + Send) {
+        let Some(limit) = self.1.connection_wait() else { return };
+        if !self.0.lock().has_web_sockets {
+            return self.step(0, HURRIED_WAIT_MS).await;
+        }
+
+        let started_ms = self.now_ms();
+        let mut hurry = pin!(hurry);
+        let is_over = || self.now_ms() >= started_ms + millis(limit);
+        poll_fn(|context| if is_over() { Poll::Ready(()) } else { hurry.as_mut().poll(context) }).await;
+        self.sleep(started_ms + HURRIED_WAIT_MS).await;
+    }
+
+    /// The command of an event takes a tick, so that a script can act before the next step.
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
+        let (event, longest_ms) = match step {
+            Step::Check => (Some(Event::Checks), 600),
+            Step::Drain => (Some(Event::Drains), 0),
+            Step::Reload => (Some(Event::Reloads), 600),
+            Step::Undrain => (Some(Event::Undrains), 0),
+            Step::Health | Step::Ready | Step::Stop => (None, 0),
+        };
         let mut command = pin!(async {
-            self.step(if step == Step::Check { 600 } else { 0 }).await;
+            self.step(0, 0).await;
+            if let Some(event) = event {
+                self.note(event);
+            }
             let has_passed = match step {
                 step if index_of(&self.1) == FLEET => self.run_built_in(step).await,
                 Step::Check => Flaw::of(release.content) != Flaw::FailsCheck,
-                Step::Drain => self.0.lock().drain(),
+                Step::Drain => self.0.lock().drain(&self.1),
                 Step::Undrain => self.0.lock().undrain(&self.1),
                 Step::Ready => self.0.lock().is_serving(),
-                Step::Reload => self.0.lock().reload(&self.1, release),
+                Step::Reload => self.reload(release).await,
                 Step::Stop => self.0.lock().stop(),
                 Step::Health => self.check_health().await,
             };
-            self.step(if step == Step::Reload { 600 } else { 0 }).await;
+            self.step(if event.is_some() { TICK_MS } else { 0 }, longest_ms).await;
             has_passed
         });
+
         let mut cancel = pin!(cancel);
-        let poll = |context: &mut std::task::Context<'_>| match command.as_mut().poll(context) {
+        let poll = |context: &mut Context<'_>| match command.as_mut().poll(context) {
             Poll::Pending => cancel.as_mut().poll(context).map(|()| false),
             ready @ Poll::Ready(_) => ready,
         };
-        let is_refused = self.0.lock().old_rule == Some(OldRule::FailedCheckNeedsNoSlot);
-        let fault = || Fault {
-            headline: "failed".to_owned(),
-            message: format!("{step:?} failed"),
-            is_refused,
-            has_crashed: false,
-        };
         let has_passed = poll_fn(poll).await;
         self.0.lock().trace(|| format!("{step:?} of {} passed: {has_passed}", release.dir));
-        self.0.lock().account.has_failed |= !has_passed;
-        has_passed.then_some(()).ok_or_else(fault)
+        if has_passed {
+            return Ok(());
+        }
+
+        self.note(Event::Fails);
+        self.0.lock().account.has_failed = true;
+        Err(self.fault(step))
     }
 }

@@ -12,7 +12,6 @@ use grapevine_control::wire::deploy_status::Details;
 use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use shared::ids::{ClusterName, PeerId};
-use shared::rng::Rng;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
 use shared::wire::status::{FileReport, Hello, MAX_DEPLOYMENTS, MachineInfo, Phase, Revision};
@@ -23,7 +22,7 @@ use tokio::sync::mpsc;
 use super::database::{Database, Lender};
 use super::definition::KEYS;
 use super::name::Name;
-use super::peer::{MAX_DELAY_MS, Peer, Status};
+use super::peer::{Peer, Status};
 use crate::file_states::FileStates;
 use crate::machine::Machine;
 use crate::rollout_driver::Driver;
@@ -150,10 +149,10 @@ impl Host {
 }
 
 /// Puts the requests that a host has queued for a peer on the network.
-pub(crate) fn send_requests(peer: &mut Peer, number: usize, now_ms: u64, rng: &mut Rng) {
-    let connection = &mut peer.connections[number];
-    while let Some(request) = connection.session.as_mut().and_then(|(_, requests)| requests.try_recv().ok()) {
-        connection.requests.push_back((now_ms + rng.below(MAX_DELAY_MS), request));
+pub(crate) fn send_requests(peer: &mut Peer, number: usize, now_ms: u64) {
+    while let Some(request) = peer.connections[number].session.as_mut().and_then(|(_, it)| it.try_recv().ok()) {
+        let delay_ms = peer.machine().timing.delay_ms(peer.connections[number].lag_ms);
+        peer.connections[number].requests.push_back((now_ms + delay_ms, request));
     }
 }
 
@@ -170,7 +169,7 @@ fn info(peer: PeerId, status: &Status) -> MachineInfo {
 
 /// Returns what a peer sends when its status changes from `known`, in the order of its sender.
 fn messages(peer: PeerId, known: Option<&Status>, now: &Status, names: &[Name]) -> Vec<ToServer> {
-    let known = known.filter(|known| known.keys().eq(now.keys()));
+    let known = known.filter(|known| known.keys().eq(now.keys()) && known.selections == now.selections);
     let mut messages = Vec::from_iter(known.is_none().then(|| ToServer::Info(info(peer, now))));
     messages.extend(now.values().filter_map(|status| status.record.clone()).map(ToServer::Deployment));
     messages.push(ToServer::Slots(SlotReport::clone(&now.slots)));

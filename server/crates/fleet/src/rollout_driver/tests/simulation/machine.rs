@@ -1,4 +1,4 @@
-//! A simulated machine with its service.
+//! A simulated machine with one service. A `Worker` keeps the process and files of a second service in another one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,18 +6,20 @@ use std::sync::{Arc, LazyLock};
 
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{State, TrialStep};
+use grapevine_control::wire::slot::ServiceReport;
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
 use grapevine_deploy::deploy::ordering::{Adoption, View};
 use grapevine_deploy::deploy::sequence::host::{Outcome, Report, Task, Wanted};
 use grapevine_deploy::deploy::service_reports::ServiceReports;
 use grapevine_deploy::deploy::target::Target;
 use shared::ids::{ContentHash, Version};
-use shared::rng::Rng;
 use shared::wire::deployment::Release;
 
 use super::account::{Account, Paces};
-use super::definition::{BROKEN_MODE, CODE, FLEET, KEYS, SETTINGS, index_of};
+use super::definition::{CODE, FLEET, KEYS, SETTINGS, TIMEOUT_MS, index_of};
 use super::disk::Disk;
+use super::script::{Event, Flaw, Mode};
+use super::timing::Timing;
 
 pub(crate) static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("GRAPEVINE_TRACE").is_some());
 
@@ -25,51 +27,20 @@ pub(crate) const OVERDUE_MS: u64 = 5000;
 /// How long a release that crashes works after its reload. Shorter than a soak.
 const CRASH_AFTER_MS: u64 = 1500;
 
+/// The longest time that a process takes to stop unless it hangs.
+const LONGEST_STOP_MS: u64 = 3000;
+/// The key of the worker's report, after those of the first service and the fleet configuration.
+pub(crate) const WORKER_INDEX: usize = 2;
+
 /// The longest usual time from a grant to its drain.
 const GRANT_MS: u64 = 5000;
-
-/// A simulated defect. The first byte of a release's hash is the index of its defect in [`Flaw::ALL`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flaw {
-    None,
-    FailsCheck,
-    FailsReload,
-    NeverStarts,
-    Crashes,
-    Hangs,
-    CrashesOnFirstMachine,
-    TooLarge,
-    /// It outlasts a soak.
-    CrashesLate,
-    /// It works only if both the code and the settings have this flaw.
-    NeedsPartner,
-}
-
-impl Flaw {
-    pub(crate) const ALL: [Self; 10] = [
-        Self::None,
-        Self::FailsCheck,
-        Self::FailsReload,
-        Self::NeverStarts,
-        Self::Crashes,
-        Self::Hangs,
-        Self::CrashesOnFirstMachine,
-        Self::TooLarge,
-        Self::CrashesLate,
-        Self::NeedsPartner,
-    ];
-
-    pub(crate) fn of(content: ContentHash) -> Self {
-        Self::ALL[usize::from(content.0[0])]
-    }
-}
 
 /// Until when each fault lasts. None of them stops a running service.
 #[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_field_names, reason = "the unit")]
 pub(crate) struct Faults {
-    /// `health` fails, as when Prometheus restarts.
-    pub(crate) check_ms: u64,
+    /// `health` fails, as when Prometheus restarts. Each table has its own.
+    pub(crate) check_ms: [u64; 3],
     /// No new process starts, as with an expired password.
     pub(crate) restart_ms: u64,
     /// `undrain` fails or, if `ready` can show that, has no effect.
@@ -97,7 +68,13 @@ pub(crate) struct Slot {
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub(crate) struct Machine {
     pub(crate) number: u8,
+    pub(crate) is_worker: bool,
+    pub(crate) has_worker: bool,
+    /// Whether the service has connections that never end.
+    pub(crate) has_web_sockets: bool,
     pub(crate) now_ms: u64,
+    /// What has happened in the latest tick.
+    pub(crate) events: Vec<Event>,
     /// For each name.
     pub(crate) wanted: [Wanted; 4],
     pub(crate) slots: Vec<Slot>,
@@ -146,16 +123,21 @@ pub(crate) struct Machine {
     pub(crate) interrupted_ms: u64,
     has_crashed: bool,
     pub(crate) last_claim: u64,
-    pub(crate) rng: Rng,
+    pub(crate) timing: Timing,
+    /// How long a process that hangs takes to stop.
+    pub(crate) stop_ms: u64,
+    pub(crate) unpacked: u32,
+    /// Whether its drain is a firewall rule.
+    has_port_rule: bool,
     pub(crate) disk: Disk,
     /// Where the service looks for each name.
     paths: [Option<PathBuf>; 4],
-    /// The releases that the service has loaded, and the time of that reload.
+    /// The releases that the service has loaded, and when its process has started or will start.
     service: Option<([Option<Release>; 4], u64)>,
 }
 
 impl Machine {
-    pub(crate) fn new(number: u8, rng: Rng) -> Self {
+    pub(crate) fn new(number: u8, timing: Timing) -> Self {
         Self {
             number,
             now_ms: 0,
@@ -177,6 +159,7 @@ impl Machine {
             exempt: Vec::new(),
             swapped_ms: 0,
             is_urgent: [false; 4],
+            has_web_sockets: false,
             steps_in_tick: 0,
             reloads: 0,
             is_drained: false,
@@ -190,7 +173,13 @@ impl Machine {
             has_crashed: false,
             offline_ms: 0,
             last_claim: 0,
-            rng,
+            timing,
+            stop_ms: 0,
+            unpacked: 0,
+            has_port_rule: false,
+            is_worker: false,
+            has_worker: false,
+            events: Vec::new(),
             disk: Disk::default(),
             paths: Default::default(),
             service: None,
@@ -200,6 +189,16 @@ impl Machine {
     /// Returns the report of the deployment that a name has in the machine's definition.
     pub(crate) fn report(&self, name: usize) -> Option<&Report> {
         self.all_slots().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?.report.as_ref()
+    }
+
+    pub(crate) fn deploys(&self, name: usize) -> bool {
+        self.all_slots().any(|slot| index_of(&slot.target) == name)
+    }
+
+    /// Returns the version that is reported as live, at the name's path or else at its former one.
+    pub(crate) fn live_version(&self, name: usize) -> Option<Version> {
+        let mut slots = self.all_slots().filter(|slot| index_of(&slot.target) == name);
+        slots.find_map(|slot| Some(slot.report.as_ref()?.live.as_ref()?.version))
     }
 
     pub(crate) fn all_slots(&self) -> impl Iterator<Item = &Slot> {
@@ -282,14 +281,15 @@ impl Machine {
     /// Returns whether the service works, or `None` if it hangs.
     pub(crate) fn health(&self) -> Option<bool> {
         let Some((releases, since_ms)) = &self.service else { return Some(false) };
-        if self.has_crashed {
+        if self.has_crashed || self.now_ms < *since_ms {
             return Some(false);
         }
         let is_young = self.now_ms < since_ms + CRASH_AFTER_MS;
         let works = |release: &Release| match Flaw::of(release.content) {
             _ if self.now_ms < self.illness.0 => (!self.illness.1).then_some(false),
-            _ if release.attributes.mode == Some(BROKEN_MODE) => Some(false),
+            _ if release.attributes.mode == Mode::Broken.bits() => Some(false),
             Flaw::CrashesLate => Some(self.now_ms < since_ms + 4 * CRASH_AFTER_MS),
+            Flaw::NeedsPartner if self.is_worker => Some(true),
             Flaw::NeedsPartner => Some(
                 [CODE, SETTINGS]
                     .iter()
@@ -299,9 +299,32 @@ impl Machine {
             Flaw::NeverStarts => Some(false),
             Flaw::Crashes => Some(is_young),
             Flaw::CrashesOnFirstMachine => Some(is_young || self.number > 0),
-            Flaw::None | Flaw::FailsCheck | Flaw::FailsReload | Flaw::TooLarge => Some(true),
+            Flaw::Good | Flaw::FailsCheck | Flaw::FailsReload | Flaw::TooLarge => Some(true),
         };
         releases.iter().flatten().map(works).min().unwrap_or(Some(true))
+    }
+
+    /// Returns whether no process listens. An illness leaves the process running.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.health() == Some(false) && self.now_ms >= self.illness.0
+    }
+
+    /// Returns when the latest reload's process starts, which is after the former one has stopped.
+    pub(crate) fn start_ms(&self) -> u64 {
+        self.service.as_ref().map_or(0, |(_, since_ms)| *since_ms)
+    }
+
+    /// Returns whether a unit would show that the process of the current change has crashed.
+    pub(crate) fn has_unit_crashed(&self) -> bool {
+        let is_changing = |service: &ServiceReport| service.names.iter().any(|name| name.is_changing);
+        self.is_loaded()
+            && self.now_ms >= self.start_ms()
+            && self.is_gone()
+            && self.services.combined().services.first().is_some_and(is_changing)
+    }
+
+    pub(crate) fn lose_port_rule(&mut self) {
+        self.is_drained &= !self.has_port_rule;
     }
 
     /// Returns the age of the latest pass, without the time that the next check may take beyond the usual.
@@ -344,7 +367,8 @@ impl Machine {
     pub(crate) fn review_services(&mut self) {
         let service = self.slots.first().map(|slot| (0, KEYS[index_of(&slot.target)]));
         let configuration = self.configuration.as_ref().map(|_| (1, KEYS[FLEET]));
-        self.services.review(service.into_iter().chain(configuration).collect(), |_| true);
+        let worker = self.has_worker.then_some((WORKER_INDEX, KEYS[CODE]));
+        self.services.review(service.into_iter().chain(configuration).chain(worker).collect(), |_| true);
         self.has_changed = true;
     }
 
@@ -388,20 +412,21 @@ impl Machine {
         self.account.slot = slot;
     }
 
-    /// Fails now and then, but only for a service that is ill.
-    pub(crate) fn drain(&mut self) -> bool {
+    /// A command fails now and then, but only for a service that is ill.
+    pub(crate) fn drain(&mut self, target: &Target) -> bool {
+        self.has_port_rule = target.systemd.drain.is_some();
         self.open_account();
         if self.is_serving() && !self.is_unaware {
             self.account.taken_out_ms = Some(self.now_ms);
         }
         self.is_drained = true;
-        self.now_ms >= self.illness.0 || self.rng.chance(1, 2)
+        self.has_port_rule || self.now_ms >= self.illness.0 || self.timing.happens(false, 50)
     }
 
     /// Fails now and then, but only for a service that is ill.
     pub(crate) fn stop(&mut self) -> bool {
         assert!(self.is_drained || self.health() != Some(true), "stopped without a drain");
-        if self.now_ms < self.illness.0 && self.rng.chance(1, 2) {
+        if self.now_ms < self.illness.0 && self.timing.happens(true, 50) {
             return false;
         }
         self.service = None;
@@ -438,7 +463,14 @@ impl Machine {
         }
         self.check_sets(&loaded);
         let has_failed = loaded.iter().flatten().any(|release| Flaw::of(release.content) == Flaw::FailsReload);
-        self.service = (!has_failed).then_some((loaded, self.now_ms));
+        let stop_ms = match self.health() {
+            // The manual requires a `reload` command's `timeout` to cover the stop. Only a unit may take longer.
+            None if target.systemd.units.is_empty() => self.stop_ms.min(TIMEOUT_MS / 2),
+            None => self.stop_ms,
+            Some(_) if self.is_gone() => 0,
+            Some(_) => self.stop_ms.min(LONGEST_STOP_MS),
+        };
+        self.service = (!has_failed).then_some((loaded, self.start_ms().max(self.now_ms + stop_ms)));
         self.has_crashed = self.now_ms < self.faults.restart_ms;
         !has_failed
     }
@@ -486,8 +518,10 @@ impl Machine {
                 let name = index_of(target);
                 let rejected = self.rejected[name];
                 let is_alone = self.reports().filter(|it| it.activity != Activity::Idle).count() == 1;
+                // A candidate that has failed may have the content of the live release, to which the machine reverts.
+                let live = self.disk.place(&target.deployment.path).state.releases.live.clone();
                 assert!(
-                    !is_alone || release.as_ref().is_none_or(|it| rejected != Some(it.content)),
+                    !is_alone || *release == live || release.as_ref().is_none_or(|it| rejected != Some(it.content)),
                     "linked a rejected release"
                 );
                 self.rejected = [None; 4];
@@ -506,6 +540,7 @@ impl Machine {
         }
         if matches!(task, Task::Swap(_)) {
             self.swapped_ms = self.now_ms;
+            self.events.extend((index_of(target) != FLEET).then_some(Event::Swaps));
         }
         self.disk.perform(target, task);
         // Only the path that the service reads has workers.

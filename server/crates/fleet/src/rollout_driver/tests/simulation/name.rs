@@ -18,8 +18,11 @@ pub(crate) struct Name {
     pub(crate) latest: Option<Arc<FileUpdate>>,
     /// Every version, as the overlay has it.
     pub(crate) versions: Vec<Arc<FileUpdate>>,
-    /// Every content that has been pushed.
+    /// The content of each version, also of a confidential one.
+    pub(crate) published: Vec<(Version, Option<ContentHash>)>,
+    /// Every content that has been created.
     pub(crate) contents: Vec<ContentHash>,
+    pub(crate) pushed: Vec<ContentHash>,
     pub(crate) readers: Option<Labels>,
     pub(crate) policy: Option<Policy>,
     pub(crate) rollout: Option<Rollout>,
@@ -35,7 +38,9 @@ impl Name {
             file: name.parse().unwrap(),
             latest: None,
             versions: Vec::new(),
+            published: Vec::new(),
             contents: Vec::new(),
+            pushed: Vec::new(),
             readers: None,
             policy: None,
             rollout: None,
@@ -63,6 +68,7 @@ impl Name {
     pub(crate) fn publish(&mut self, update: FileUpdate) {
         let content = if self.readers.is_some() { None } else { update.content };
         self.versions.push(Arc::new(FileUpdate { content, ..update.clone() }));
+        self.published.push((update.version, update.content));
         self.latest = Some(Arc::new(update));
         if let Some(rollout) = self.rollout.as_mut().filter(|it| it.is_open() || it.is_undone()) {
             rollout.state = State::Superseded;

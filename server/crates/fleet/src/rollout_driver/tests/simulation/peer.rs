@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 
 use grapevine_control::rollout::participant::Orders;
 use grapevine_control::wire::deploy_report::DeploymentReport;
@@ -15,7 +14,7 @@ use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{HoldMark, TurnOrder};
-use grapevine_deploy::deploy::plan::plan;
+use grapevine_deploy::deploy::grouping;
 use grapevine_deploy::deploy::record::least_advanced;
 use grapevine_deploy::deploy::sequence::host::{Fit, Goal, Report, Wanted};
 use grapevine_deploy::deploy::sequence::{Member, Sequence};
@@ -24,18 +23,18 @@ use parking_lot::{Mutex, MutexGuard};
 use shared::ids::{FileId, PeerId, Version};
 use shared::rng::Rng;
 use shared::wire::labels::Labels;
+use shared::wire::status::NameKey;
 use shared::wire::update::FileUpdate;
 use tokio::sync::mpsc;
 
 use super::definition::{CODE, Definition, FLEET, KEYS, NAMES, index_of};
-use super::handle::Handle;
-use super::machine::{Flaw, Machine, Slot};
+use super::handle::{Handle, Process, poll};
+use super::machine::{Machine, Slot};
+use super::script::{Event, Flaw, Setup};
+use super::timing::{TICK_MS, Timing};
+use super::worker::Worker;
 use crate::roster::reports::Ticket;
 
-pub(crate) const TICK_MS: u64 = 200;
-pub(crate) const MAX_DELAY_MS: u64 = 1500;
-/// A machine has most of them, and a confidential name needs one.
-pub(crate) const LABELS: [&str; 4] = ["a=1", "b=1", "c=1", "d=1"];
 pub(crate) const EVERY_LABEL: &str = "all=1";
 /// How long a restarted peer waits to hear of a hold.
 const RECALL_MS: u64 = 10_000;
@@ -46,6 +45,8 @@ const SHUTDOWN_GRACE_MS: u64 = 5000;
 pub(crate) struct Status {
     names: BTreeMap<usize, NameStatus>,
     pub(crate) slots: Arc<SlotReport>,
+    /// How often a name has been added, which may undo its removal before a host has heard of that.
+    pub(crate) selections: u64,
 }
 
 impl Deref for Status {
@@ -72,6 +73,8 @@ pub(crate) struct NameStatus {
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
     pub(crate) down_until_ms: u64,
+    /// How long a message usually takes.
+    pub(crate) lag_ms: u64,
     /// The host's end, and the requests that it has queued.
     pub(crate) session: Option<(Ticket, mpsc::Receiver<ToMachine>)>,
     /// The session that has ended without the host's knowledge, and the peer's last status if it said goodbye.
@@ -91,11 +94,9 @@ impl Connection {
 
     pub(crate) fn cut(&mut self, until_ms: u64) {
         let ended = self.ended.take().or(self.session.take().map(|(ticket, _)| (ticket, None)));
-        *self = Self { down_until_ms: self.down_until_ms.max(until_ms), ended, ..Self::default() };
+        *self = Self { down_until_ms: self.down_until_ms.max(until_ms), lag_ms: self.lag_ms, ended, ..Self::default() };
     }
 }
-
-type Process = Pin<Box<dyn Future<Output = Vec<Arc<Target>>>>>;
 
 pub(crate) struct Peer {
     pub(crate) id: PeerId,
@@ -113,20 +114,43 @@ pub(crate) struct Peer {
     pub(crate) restart_ms: u64,
     /// `None` until it has its first fleet configuration.
     pub(crate) definition: Option<Definition>,
+    /// Until when gossip brings nothing about each name.
+    pub(crate) withheld_ms: [u64; 4],
     machine: Arc<Mutex<Machine>>,
+    worker: Option<Worker>,
     offered: [Option<Arc<FileUpdate>>; 4],
     retries: [u64; 4],
     process: Option<Process>,
     /// The sequence of the fleet configuration.
     configurer: Option<Process>,
     stop_ms: u64,
+    /// How many of a host's messages arrive in one tick.
+    batch: usize,
 }
 
 impl Peer {
-    pub(crate) fn new(number: u8, rng: &mut Rng) -> Self {
-        let labels: Vec<_> = LABELS.into_iter().filter(|_| rng.chance(4, 5)).chain([EVERY_LABEL]).collect();
+    pub(crate) fn new(number: u8, setup: &[Setup]) -> Self {
+        let new_machine = |stream: u64| {
+            let mut machine = Machine::new(number, Timing(None));
+            for option in setup {
+                match *option {
+                    Setup::Jitter(seed) => machine.timing.0 = Some(Rng::from_seed(seed << 8 | stream)),
+                    Setup::WebSockets => machine.has_web_sockets = true,
+                    Setup::SlowStop(stop_ms) => machine.stop_ms = stop_ms,
+                    _ => {}
+                }
+            }
+            machine
+        };
+        let has_worker = setup.iter().any(|it| matches!(it, Setup::Workers(count) if number < *count));
+        let mut machine = new_machine(number.into());
+        machine.has_worker = has_worker;
+
+        let labels: Vec<_> = (0..8).filter(|other| *other != number).map(label_without).collect();
         Self {
-            labels: labels.join(",").parse().unwrap_or_default(),
+            labels: format!("{},{EVERY_LABEL}", labels.join(",")).parse().unwrap(),
+            withheld_ms: [0; 4],
+            worker: has_worker.then(|| Worker::new(new_machine(u64::from(number) + 128))),
             id: PeerId([number; 32]),
             connections: Default::default(),
             is_reader: true,
@@ -137,12 +161,13 @@ impl Peer {
             status_number: 0,
             restart_ms: 0,
             definition: None,
-            machine: Arc::new(Mutex::new(Machine::new(number, Rng::from_seed(rng.any())))),
+            machine: Arc::new(Mutex::new(machine)),
             offered: Default::default(),
             retries: [0; 4],
             process: None,
             configurer: None,
             stop_ms: u64::MAX,
+            batch: if setup.contains(&Setup::Trickle) { 1 } else { usize::MAX },
         }
     }
 
@@ -150,25 +175,44 @@ impl Peer {
         self.machine.lock()
     }
 
+    /// Returns the state of each service, and locks one at a time.
+    pub(crate) fn services(&self) -> impl Iterator<Item = MutexGuard<'_, Machine>> {
+        std::iter::once(&self.machine).chain(self.worker.as_ref().map(|it| &it.machine)).map(|machine| machine.lock())
+    }
+
+    /// Varies the pauses between a sequence's attempts.
+    fn rng(&self) -> Rng {
+        let salt = self.machine().timing.delay_ms(0);
+        Rng::from_seed(u64::from(self.id.0[0]) + (salt << 8))
+    }
+
+    /// Returns whether it reports that the name's latest version has failed.
+    pub(crate) fn has_failed(&self, name: usize) -> bool {
+        self.status.get(&name).and_then(|status| status.result).is_some_and(|(_, result)| result == Some(false))
+    }
+
     pub(crate) fn is_running(&self) -> bool {
-        self.process.is_some() || self.configurer.is_some()
+        self.process.is_some()
+            || self.configurer.is_some()
+            || self.worker.as_ref().is_some_and(|it| it.process.is_some())
     }
 
     /// Tells the judge what an operator can see of the peer.
     pub(crate) fn observe(&mut self, hold: HoldMark) {
-        let mut machine = self.machine.lock();
-        if self.connections.iter().any(|connection| connection.received.is_none()) {
-            machine.account.has_failed = true;
-            machine.offline_ms = machine.now_ms;
-        }
-
         let is_news = std::mem::replace(&mut self.hold, hold) != hold;
-        if is_news {
-            machine.account.taken_out_ms = None;
+        for mut machine in self.services() {
+            if self.connections.iter().any(|connection| connection.received.is_none()) {
+                machine.account.has_failed = true;
+                machine.offline_ms = machine.now_ms;
+            }
+            if is_news {
+                machine.account.taken_out_ms = None;
+            }
+
+            let is_cut_off =
+                machine.now_ms + TICK_MS >= self.started_ms + RECALL_MS && machine.wanted[CODE].orders.hold < hold;
+            machine.is_unaware = (machine.is_unaware || is_news || is_cut_off) && machine.hold() < hold;
         }
-        let is_cut_off =
-            machine.now_ms + TICK_MS >= self.started_ms + RECALL_MS && machine.wanted[CODE].orders.hold < hold;
-        machine.is_unaware = (machine.is_unaware || is_news || is_cut_off) && machine.hold() < hold;
     }
 
     fn tell_all(&self, change: impl Fn(&mut Wanted)) {
@@ -185,8 +229,8 @@ impl Peer {
         }
     }
 
-    /// Adopts the linked fleet configuration, or now and then the `local` definition.
-    fn redefine(&mut self, local: &Definition, published: &[Definition], rng: &mut Rng) {
+    /// Adopts the linked fleet configuration, or else the `local` definition.
+    fn redefine(&mut self, local: &Definition, published: &[Definition]) {
         let definition = if local.is_published {
             let mut machine = self.machine();
             if !std::mem::take(&mut machine.must_read) {
@@ -197,7 +241,9 @@ impl Peer {
         } else {
             Some(local)
         };
-        if self.definition.as_ref() != definition && (local.is_published || !self.is_running() || rng.chance(1, 4)) {
+        let is_prompt = local.is_published || !self.is_running();
+        if self.definition.as_ref() != definition && (is_prompt || self.machine().timing.happens(true, 25)) {
+            self.machine().events.push(Event::Redefines);
             self.definition = definition.cloned();
             self.set_outdated(true);
         }
@@ -213,10 +259,11 @@ impl Peer {
         self.machine().trace(|| "ends".to_owned());
         self.process = None;
         self.configurer = None;
+        self.worker.iter_mut().for_each(|worker| worker.process = None);
         self.connections.iter_mut().for_each(|connection| connection.cut(0));
     }
 
-    fn start(&mut self, has_configuration: bool, rng: &mut Rng) {
+    fn start(&mut self, has_configuration: bool) {
         self.tell_all(|wanted| {
             let Wanted { latest, is_stalled, version, unstored, .. } = wanted.clone();
             *wanted = Wanted { latest, is_stalled, version, unstored, ..Wanted::default() };
@@ -233,13 +280,17 @@ impl Peer {
             let target = Arc::new(Target::config_from(NAMES[FLEET].clone(), Path::new("/3")));
             let member = Member::new(Handle(Arc::clone(&self.machine), Arc::clone(&target)), Arc::clone(&target), None);
             self.machine().configuration = Some(Slot { target, report: None, is_changed: false, inherited: None });
-            self.configurer = Some(Box::pin(Sequence::new(vec![member], false, Rng::from_seed(rng.any())).run()));
+            self.configurer = Some(Box::pin(Sequence::new(vec![member], false, self.rng()).run()));
         }
-        self.start_sequence(rng);
+        let rng = self.rng();
+        if let Some(worker) = &mut self.worker {
+            worker.start(rng);
+        }
+        self.start_sequence();
     }
 
     /// Continues with the deployments that have not ended, as the deployer does.
-    fn start_sequence(&mut self, rng: &mut Rng) {
+    fn start_sequence(&mut self) {
         self.set_outdated(false);
         let mut machine = self.machine.lock();
         let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
@@ -248,7 +299,7 @@ impl Peer {
         let is_moved =
             |target: &Target| known.iter().chain(&machine.ended).any(|it| has_releases(it) && it.is_ended_by(target));
         defined.retain(|target| target.removal.is_none() || has_releases(target) || is_moved(target));
-        let mut services = plan(&[&known[..], &machine.ended].concat(), &defined);
+        let mut services = grouping::services(&[&known[..], &machine.ended].concat(), &defined);
         let service = services.pop().unwrap_or_default();
         assert!(services.is_empty());
         machine.ended.retain(|ended| service.iter().all(|target| target.name() != ended.name()));
@@ -273,7 +324,9 @@ impl Peer {
             ));
             machine.slots.push(Slot { target, report, is_changed, inherited });
         }
-        for name in (0..FLEET).filter(|name| known.iter().all(|target| index_of(target) != *name)) {
+        let is_deployed = |name| known.iter().any(|it| index_of(it) == name) || (name == CODE && self.worker.is_some());
+        for name in (0..FLEET).filter(|name| !is_deployed(*name)) {
+            self.status.selections += u64::from(machine.deploys(name));
             let Wanted { revision, is_stopping, .. } = machine.wanted[name];
             let Orders { hold, drain, restarts, .. } = machine.wanted[CODE].orders.clone();
             let orders = Orders { hold, drain, restarts, ..Orders::default() };
@@ -289,7 +342,7 @@ impl Peer {
                 if is_over(&machine.lock().wanted[CODE]) { Poll::Ready(Vec::new()) } else { Poll::Pending }
             }))
         } else {
-            Box::pin(Sequence::new(members, false, Rng::from_seed(rng.any())).run())
+            Box::pin(Sequence::new(members, false, self.rng()).run())
         });
     }
 
@@ -300,21 +353,23 @@ impl Peer {
         definition: &Definition,
         published: &[Definition],
         now_ms: u64,
-        rng: &mut Rng,
     ) {
-        self.machine().now_ms = now_ms;
-        self.machine().steps_in_tick = 0;
-        self.redefine(definition, published, rng);
+        for mut machine in self.services() {
+            machine.now_ms = now_ms;
+            machine.steps_in_tick = 0;
+            machine.events.clear();
+        }
+        self.redefine(definition, published);
         if !self.is_running() && now_ms >= self.restart_ms {
-            self.start(definition.is_published, rng);
+            self.start(definition.is_published);
         }
         if !self.is_running() {
             return;
         }
 
-        self.receive(latest, now_ms, rng);
+        self.receive(latest, now_ms);
         poll(&mut self.configurer);
-        self.redefine(definition, published, rng);
+        self.redefine(definition, published);
         if let Some(ended) = poll(&mut self.process) {
             self.machine().slots.retain(|slot| !ended.contains(&slot.target));
             for target in ended.iter().filter(|target| target.removal == Some(Removal::Omitted)) {
@@ -323,8 +378,12 @@ impl Peer {
                 machine.ended.push(Arc::new(Target { removal: Some(Removal::Ended), ..Target::clone(target) }));
             }
             if self.stop_ms == u64::MAX {
-                self.start_sequence(rng);
+                self.start_sequence();
             }
+        }
+
+        if let Some(worker) = &mut self.worker {
+            worker.step(&mut self.machine.lock());
         }
 
         self.update_status();
@@ -341,7 +400,8 @@ impl Peer {
             let is_news = connection.checked.replace(self.status_number) != Some(self.status_number);
             if is_news && connection.sent.as_ref() != Some(&self.status) {
                 connection.sent = Some(self.status.clone());
-                connection.reports.push_back((now_ms + rng.below(MAX_DELAY_MS), self.status.clone()));
+                let delay_ms = self.machine.lock().timing.delay_ms(connection.lag_ms);
+                connection.reports.push_back((now_ms + delay_ms, self.status.clone()));
             }
         }
     }
@@ -352,44 +412,59 @@ impl Peer {
             return;
         }
         self.status_number += 1;
-        let group = machine.slots.iter().map(|slot| KEYS[index_of(&slot.target)]).min();
-        let mut status = BTreeMap::new();
-        for name in machine.all_slots().map(|slot| index_of(&slot.target)) {
-            let group = if name == FLEET { Some(KEYS[FLEET]) } else { group };
-            let slots = || machine.all_slots().filter(|slot| index_of(&slot.target) == name);
-            let records = slots().map(|slot| Some(slot.report.as_ref()?.record(&slot.target, group?, &[])));
-            let records: Option<Vec<_>> = records.collect();
-            let reports = || slots().filter_map(|slot| slot.report.as_ref());
-            let wanted = &machine.wanted[name];
-            let result = wanted.latest.as_ref().map(|latest| {
-                let outcome = machine.report(name).and_then(|it| it.outcome.as_ref()).filter(|it| it.update == *latest);
-                let is_moving = slots().count() > 1;
-                let known =
-                    self.status.get(&name).and_then(|it| it.result).filter(|it| it.0 == latest.version && !is_moving);
-                let result = outcome.map_or(known.and_then(|it| it.1), |it| it.result.as_ref().map(Result::is_ok));
-                (latest.version, if wanted.is_stalled { Some(false) } else { result })
-            });
-            let named = NameStatus {
-                trial: if records.is_some() { least_advanced(&reports().collect::<Vec<_>>()) } else { None },
-                record: records.and_then(|records| records.into_iter().reduce(DeploymentReport::merge)),
-                live: reports().filter_map(|report| report.live.clone()).collect(),
-                result,
-                retries: self.retries[name],
-            };
-            status.insert(name, named);
+
+        let worker = self.worker.as_ref().map(|it| it.machine.lock());
+        let services =
+            [&machine.slots[..], machine.configuration.as_slice(), worker.as_ref().map_or(&[], |it| &it.slots)];
+        let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for slots in services {
+            let group = slots.iter().map(|slot| KEYS[index_of(&slot.target)]).min();
+            for slot in slots {
+                names.entry(index_of(&slot.target)).or_default().push((slot, group.unwrap()));
+            }
         }
-        self.status = Status { names: status, slots: machine.services.combined() };
+
+        let names = names.into_iter().map(|(name, slots)| (name, self.status_of(name, &slots, &machine.wanted[name])));
+        self.status = Status { names: names.collect(), slots: machine.services.combined(), ..self.status };
     }
 
-    fn receive(&mut self, latest: &[Option<Arc<FileUpdate>>], now_ms: u64, rng: &mut Rng) {
+    /// Each deployment of the name comes with the first name of its service.
+    fn status_of(&self, name: usize, slots: &[(&Slot, NameKey)], wanted: &Wanted) -> NameStatus {
+        let records = slots.iter().map(|(slot, group)| Some(slot.report.as_ref()?.record(&slot.target, *group, &[])));
+        let records: Option<Vec<_>> = records.collect();
+        let reports: Vec<_> = slots.iter().filter_map(|(slot, _)| slot.report.as_ref()).collect();
+
+        let result = wanted.latest.as_ref().map(|latest| {
+            let is_moving = slots.len() > 1 && slots.iter().any(|(slot, _)| slot.target.removal.is_some());
+            let known =
+                self.status.get(&name).and_then(|it| it.result).filter(|it| it.0 == latest.version && !is_moving);
+            let known = known.and_then(|it| it.1);
+            let result = |(slot, _): &(&Slot, NameKey)| {
+                let outcome = slot.report.as_ref().and_then(|it| it.outcome.as_ref()).filter(|it| it.update == *latest);
+                outcome.map_or(known, |it| it.result.as_ref().map(Result::is_ok))
+            };
+            let results: Vec<_> = slots.iter().filter(|(slot, _)| slot.target.removal.is_none()).map(result).collect();
+            let has_failed = wanted.is_stalled || results.contains(&Some(false));
+            (latest.version, if has_failed { Some(false) } else { results.into_iter().min().unwrap_or(known) })
+        });
+
+        NameStatus {
+            trial: if records.is_some() { least_advanced(&reports) } else { None },
+            record: records.and_then(|records| records.into_iter().reduce(DeploymentReport::merge)),
+            live: reports.iter().filter_map(|report| report.live.clone()).collect(),
+            result,
+            retries: self.retries[name],
+        }
+    }
+
+    fn receive(&mut self, latest: &[Option<Arc<FileUpdate>>], now_ms: u64) {
         let mut machine = self.machine.lock();
         let revisions = machine.wanted.each_ref().map(|wanted| wanted.revision);
         let of_file = |file: &FileId| NAMES.iter().position(|name| name.name.as_str() == file.as_str());
         let of_key = |key| KEYS.iter().position(|it| *it == key);
         for connection in &mut self.connections {
-            while connection.requests.front().is_some_and(|(at_ms, _)| *at_ms <= now_ms)
-                && let Some((_, request)) = connection.requests.pop_front()
-            {
+            let due = connection.requests.iter().take_while(|(at_ms, _)| *at_ms <= now_ms).take(self.batch).count();
+            for (_, request) in connection.requests.drain(..due) {
                 machine.trace(|| format!("receives {request:?}"));
                 if let ToMachine::Hold(mark) = request {
                     machine.marks.entry(mark).or_insert(now_ms);
@@ -420,13 +495,14 @@ impl Peer {
         }
         let is_connected = self.connections.iter().any(|connection| connection.down_until_ms <= now_ms);
         for (name, latest) in latest.iter().enumerate().filter_map(|(name, latest)| Some((name, latest.as_ref()?))) {
+            // Announcements and downloads take their own time.
+            let may_fetch = is_connected && now_ms >= self.withheld_ms[name] && machine.timing.happens(true, 25);
             let wanted = &mut machine.wanted[name];
             let offered = wanted.participant.candidate().map(|candidate| Arc::new(candidate.update.clone()));
             if std::mem::replace(&mut self.offered[name], offered.clone()) != offered {
                 wanted.candidate = None;
             }
-            // Announcements and downloads take their own time.
-            if is_connected && rng.chance(1, 4) && fetch(wanted, latest, offered, self.is_reader || name != CODE) {
+            if may_fetch && fetch(wanted, latest, offered, self.is_reader || name != CODE) {
                 wanted.revision += 1;
                 let Wanted { latest, version, candidate, .. } = &machine.wanted[name];
                 let has = (latest.as_ref().map(|it| it.version), version.is_some(), candidate.is_some());
@@ -453,17 +529,9 @@ fn obey(wanted: &mut Wanted, request: ToMachine, now_ms: u64) {
         ToMachine::Ties(_, version, ties) => wanted.orders.receive_ties(version, ties),
         ToMachine::Restart(service, counter) => wanted.orders.receive_restart(service, counter),
         ToMachine::Drain(mark) => wanted.orders.drain = wanted.orders.drain.max(mark),
+        ToMachine::Urgent(urgent) => wanted.orders.receive_urgent(urgent, now_ms),
         _ => wanted.pushes += 1,
     }
-}
-
-/// Runs a sequence until it waits. Returns its result if it has ended.
-fn poll(process: &mut Option<Process>) -> Option<Vec<Arc<Target>>> {
-    let Poll::Ready(ended) = process.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
-        return None;
-    };
-    *process = None;
-    Some(ended)
 }
 
 /// Takes one step towards the latest version and the candidate. Returns whether there was any.
@@ -489,4 +557,9 @@ fn fetch(wanted: &mut Wanted, latest: &FileUpdate, offered: Option<Arc<FileUpdat
 fn download(update: Arc<FileUpdate>) -> Result<Goal, String> {
     let content = update.content.filter(|content| Flaw::of(*content) != Flaw::TooLarge).ok_or("the disk is full")?;
     Ok(Goal { update, content, publisher: None, blob_dir: Some(Path::new("").into()), is_confidential: false })
+}
+
+/// Returns a label that every machine has but this one.
+pub(crate) fn label_without(number: u8) -> String {
+    format!("not{number}=1")
 }

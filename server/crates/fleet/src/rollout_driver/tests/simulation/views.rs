@@ -1,8 +1,8 @@
 //! Reads every view of the first host, and compares them with each other and with the simulated machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use dashboard::releases::{Status, Tone};
+use dashboard::releases::Tone;
 use grapevine_client::wait::verdict::{Terms, Verdict};
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::Health;
@@ -20,22 +20,22 @@ use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 
 use super::definition::{CODE, FLEET, NAMES, SETTINGS};
+use super::facts::{self, LIVE_PASS_MS};
 use super::machine::OVERDUE_MS;
 use super::name::Name;
 use super::peer::Peer;
 use super::world::World;
-use crate::{LegacyProbes, Listed, ServicePart};
+use crate::{LegacyProbes, Listed, ServiceDetail, ServicePart};
 
 /// The longest that a pass may count: the interval of checks, the time until one is overdue, and the report's delay.
 pub(crate) const CANDIDATE_PASS_MS: u64 = 2000 + OVERDUE_MS + 3000;
-const LIVE_PASS_MS: u64 = 10_000 + OVERDUE_MS + 3000;
 
 #[derive(Default)]
 pub(crate) struct Views {
     /// Of each published name. Empty while the host is down, or lacks a latest version.
     deliveries: BTreeMap<usize, DeliveryOut>,
     states: BTreeMap<(usize, PeerId), (RolloutState, ReleaseState)>,
-    /// The colour of each name in the dashboard.
+    /// The level of each name's verdict.
     tones: BTreeMap<usize, Tone>,
     /// The rollouts that `states` were read with.
     rollouts: Vec<Option<Rollout>>,
@@ -59,9 +59,7 @@ impl Views {
         if host.has_news || self.deliveries.is_empty() || !self.rollouts.iter().map(Option::as_ref).eq(rollouts) {
             self.rollouts = rollouts.map(Option::<&Rollout>::cloned).into();
             self.read(world);
-            if world.has_orders {
-                self.compare_service(world);
-            }
+            self.compare_service(world);
         }
         for index in self.deliveries.keys().filter(|index| **index != FLEET) {
             world.peers.iter().for_each(|peer| self.compare(world, *index, peer));
@@ -98,12 +96,13 @@ impl Views {
             }
         };
         let parts: Vec<_> = (0..FLEET).map(part).collect();
-        world.hosts[0].roster.service_status("shop", &parts)
+        world.hosts[0].roster.service_status("shop", &parts, ServiceDetail::Machines)
     }
 
-    /// Compares the service's verdict, which the dashboard and `status` put into words, with the machines.
+    /// Compares the service's facts, and its verdict, which sets the exit status, with the machines.
     fn compare_service(&self, world: &mut World) {
         let service = self.service(world);
+        facts::compare(world, &service);
         for peer in world.peers.iter().filter(|peer| peer.connections[0].is_current()) {
             let machine = peer.machine();
             if service.machines.iter().any(|row| row.id == peer.id && row.state == VerdictState::Live) {
@@ -147,7 +146,8 @@ impl Views {
                 listing.verdict.level != VerdictLevel::Good || listing.machines.iter().all(is_well),
                 "{listing:#?}"
             );
-            self.tones.insert(index, Status::of(&listing.verdict).tone);
+            self.tones.insert(index, listing.verdict.level.into());
+            facts::check_sum(&listing.facts, listing.machines.len());
             for machine in listing.machines {
                 let row = delivery.machines.iter().find(|row| row.id == machine.id).unwrap();
                 assert!(machine.state != ReleaseState::Live || row.state == RolloutState::Done, "live, but {row:#?}");
@@ -197,18 +197,17 @@ impl Views {
         let name = &world.database.names[index];
         let status = &peer.status[&index];
         let record = status.record.as_ref().unwrap();
-        let machine = peer.machine();
-        let pass_age_ms = machine.pass_age_ms();
         let is_ticked = self.tones[&index] == Tone::Good && !world.hosts[0].roster.machines()[&peer.id].is_held();
+
         // A wait succeeds when every machine is done. Before a first start, that means linked.
-        if (delivery == RolloutState::Done || is_ticked) && machine.has_started() {
-            assert_eq!(
-                machine.runs(index),
-                name.latest().content,
-                "{index} is done, but runs other content: {machine:#?}"
-            );
-            assert!(machine.health() == Some(true) || pass_age_ms <= LIVE_PASS_MS, "done, but unhealthy: {machine:#?}");
+        let is_done = delivery == RolloutState::Done || is_ticked;
+        for service in peer.services().filter(|it| is_done && it.deploys(index) && it.has_started()) {
+            let is_healthy = service.health() == Some(true) || service.pass_age_ms() <= LIVE_PASS_MS;
+            assert_eq!(service.runs(index), name.latest().content, "{index} is done, but not running: {service:#?}");
+            assert!(is_healthy, "{index} is done, but unhealthy: {service:#?}");
         }
+
+        let machine = peer.machine();
         if delivery == RolloutState::Failed {
             // Without a result, the failure is that of a table which was removed and has just returned.
             let has_failed = status.result.is_none_or(|it| it == (name.latest().version, Some(false)));
@@ -217,9 +216,13 @@ impl Views {
                 "{index} has failed: {machine:#?}"
             );
         }
+        drop(machine);
+
         if let Some(rollout) = name.rollout.as_ref().filter(|_| release == ReleaseState::Healthy) {
-            assert_eq!(machine.runs(index), rollout.candidate.update.content, "healthy, but not on the candidate");
-            assert!(pass_age_ms <= CANDIDATE_PASS_MS, "healthy without a recent pass: {machine:#?}");
+            for service in peer.services().filter(|it| it.deploys(index)) {
+                assert_eq!(service.runs(index), rollout.candidate.update.content, "healthy, but not on the candidate");
+                assert!(service.pass_age_ms() <= CANDIDATE_PASS_MS, "healthy without a recent pass: {service:#?}");
+            }
         }
     }
 
@@ -235,6 +238,11 @@ impl Views {
                 && !(is_unhealthy && peer.status[&index].result == Some((latest, Some(true))))
         };
         let works = |peer: &&Peer| {
+            let worker = peer.services().nth(1).filter(|_| index == CODE);
+            if worker.is_some_and(|it| it.version(index) != Some(latest) || !it.is_serving()) {
+                return false;
+            }
+
             let machine = peer.machine();
             let is_reader = peer.is_reader || index != CODE;
             // A first start that has failed remains a failure when the service gains a name.
@@ -260,10 +268,7 @@ impl Views {
             world.peers.iter().filter(works).map(|peer| peer.id.0[0]).collect::<Vec<_>>()
         );
         let tone = self.tones[&index];
-        assert!(
-            failed == 0 || matches!(tone, Tone::Bad | Tone::Wait),
-            "{failed} failed, but the dashboard shows {tone:?}"
-        );
+        assert!(failed == 0 || matches!(tone, Tone::Bad | Tone::Wait), "{failed} failed, but the verdict is {tone:?}");
         let verdict = if failed > 0 { Verdict::Failed } else { Verdict::InProgress };
         assert_eq!(Terms::default().verdict(delivery).err(), (working < world.peers.len()).then_some(verdict));
         let states = self.states.iter().filter(|((of, _), _)| *of == index);
@@ -305,13 +310,11 @@ fn check_running(world: &World, index: usize, has_failed: impl Fn(&Peer) -> bool
     let name = &world.database.names[index];
     let mut running: BTreeMap<Version, u32> = BTreeMap::new();
     // A version that is being retried, or waits to be reverted, is not the live release yet.
-    let runs = |peer: &Peer| {
-        let is_blocked = world.is_blocked(peer, index);
-        let machine = peer.machine();
-        let live = if has_failed(peer) || is_blocked { peer.status[&index].live.first() } else { None };
-        machine.version(index).or(live.map(|live| live.version))
+    let runs = |peer: &Peer| -> BTreeSet<_> {
+        let may_differ = has_failed(peer) || world.is_blocked(peer, index);
+        peer.services().filter_map(|it| it.version(index).or(it.live_version(index).filter(|_| may_differ))).collect()
     };
-    for version in world.peers.iter().filter(|peer| !runs_candidate(peer, index)).filter_map(runs) {
+    for version in world.peers.iter().filter(|peer| !runs_candidate(peer, index)).flat_map(runs) {
         *running.entry(version).or_default() += 1;
     }
     assert_eq!(world.hosts[0].roster.running(&name.file), running, "the running versions of {index}");

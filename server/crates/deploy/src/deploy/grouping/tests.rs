@@ -40,24 +40,24 @@ fn tables_with_the_same_reload_or_drain_form_one_service() {
         table("d", "/d", "", ""),
         table("e", "/e", "restart", "drain"),
     ];
-    assert_eq!(describe(&plan(&[], &defined)), ["/c", "/d", "/a /b /e"]);
+    assert_eq!(describe(&services(&[], &defined)), ["/c", "/d", "/a /b /e"]);
 }
 
 #[test]
 fn deployment_is_reloaded_after_the_names_in_its_after() {
     let code = Target { after: vec!["ci/model".parse().unwrap()], ..table("code", "/code", "restart", "") };
     let defined = [code, table("model", "/model", "restart", "")];
-    assert_eq!(describe(&plan(&[], &defined)), ["/code /model"]);
+    assert_eq!(describe(&services(&[], &defined)), ["/code /model"]);
     assert!(defined[1].depth(&defined) < defined[0].depth(&defined));
 }
 
 #[test]
 fn ended_deployment_returns_only_to_move() {
     let known = [Arc::new(Target { removal: Some(Removal::Ended), ..table("a", "/a", "", "") })];
-    assert_eq!(describe(&plan(&known, &[])), [""; 0]);
-    assert_eq!(describe(&plan(&known, &[table("a", "/a", "", "")])), ["/a"]);
-    assert_eq!(describe(&plan(&known, &[table("other", "/a", "", "")])), ["/a"]);
-    assert_eq!(describe(&plan(&known, &[table("a", "/moved", "", "")])), ["/moved /a:Moved"]);
+    assert_eq!(describe(&services(&known, &[])), [""; 0]);
+    assert_eq!(describe(&services(&known, &[table("a", "/a", "", "")])), ["/a"]);
+    assert_eq!(describe(&services(&known, &[table("other", "/a", "", "")])), ["/a"]);
+    assert_eq!(describe(&services(&known, &[table("a", "/moved", "", "")])), ["/moved /a:Moved"]);
 }
 
 #[test]
@@ -67,13 +67,13 @@ fn removed_service_includes_its_former_deployments() {
     let known =
         [member("a", "/a", None), member("b", "/b", Some(Removal::Ended)), table("c", "/c", "", "")].map(Arc::new);
     let defined = [member("a", "/moved", Some(Removal::Stopped))];
-    assert_eq!(describe(&plan(&known, &defined)), ["/moved:Stopped /a:Stopped /b:Stopped", "/c:Omitted"]);
+    assert_eq!(describe(&services(&known, &defined)), ["/moved:Stopped /a:Stopped /b:Stopped", "/c:Omitted"]);
 }
 
 #[test]
 fn change_that_would_hide_files_has_an_obstacle() {
     let sharing = |name, path| Target { shared: vec!["uploads".parse().unwrap()], ..table(name, path, "", "") };
-    let known = plan(&[], &[sharing("a", "/x/a"), sharing("a", "/b")]).concat();
+    let known = services(&[], &[sharing("a", "/x/a"), sharing("a", "/b")]).concat();
     for (defined, expected) in [
         ([sharing("a", "/x/a/live"), sharing("a", "/b")], Some("which overlaps /x/a/live")),
         ([sharing("a", "/x"), sharing("a", "/b")], Some("which overlaps /x")),
@@ -95,18 +95,18 @@ fn change_that_would_hide_files_has_an_obstacle() {
 
 #[test]
 fn former_deployments_stay_until_they_have_ended_and_planning_again_changes_nothing() {
-    let known = plan(&[], &[table("a", "/a", "", ""), table("b", "/b", "", ""), table("c", "/c", "", "")]).concat();
+    let known = services(&[], &[table("a", "/a", "", ""), table("b", "/b", "", ""), table("c", "/c", "", "")]).concat();
     let defined = [table("a", "/moved", "", ""), table("other", "/b", "", "")];
-    let planned = plan(&known, &defined);
+    let planned = services(&known, &defined);
     assert_eq!(describe(&planned), ["/moved /a:Moved", "/b:Replaced", "/c:Omitted"]);
-    assert_eq!(plan(&planned.concat(), &defined), planned);
-    assert_eq!(describe(&plan(&planned[0], &[table("a", "/a", "", "")])), ["/a /moved:Moved"]);
+    assert_eq!(services(&planned.concat(), &defined), planned);
+    assert_eq!(describe(&services(&planned[0], &[table("a", "/a", "", "")])), ["/a /moved:Moved"]);
 }
 
 #[test]
 fn undrain_outlives_its_removal_from_the_table() {
-    let known = plan(&[], &[table("a", "/a", "", "drain")]).concat();
-    let planned = plan(&known, &[table("a", "/a", "", "")]).concat();
+    let known = services(&[], &[table("a", "/a", "", "drain")]).concat();
+    let planned = services(&known, &[table("a", "/a", "", "")]).concat();
     assert_eq!((&planned[0].drain, &planned[0].undrain), (&None, &program("drain")));
 }
 

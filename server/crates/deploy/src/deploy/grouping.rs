@@ -11,7 +11,7 @@ use crate::deploy::target::{Removal, Target};
 /// Returns the services that should run. `known` has the deployments that have run so far: one that is no longer
 /// `defined` stays until it has ended, and keeps out a new one that needs its path. One that has ended returns if its name
 /// gets another path.
-pub fn plan(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> {
+pub fn services(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> {
     let former = |target: &Target| known.iter().find(|known| known.is_same(target));
     let is_new = |target: &Target| former(target).is_none_or(|known| known.removal.is_some());
     let removal = |target: &Target| {

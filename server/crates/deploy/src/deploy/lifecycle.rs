@@ -11,8 +11,8 @@ use tracing::{info, warn};
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::Definitions;
+use crate::deploy::grouping::services;
 use crate::deploy::ordering::View;
-use crate::deploy::plan::plan;
 use crate::deploy::releases::shared_path;
 use crate::deploy::sequence::host::Fit;
 use crate::deploy::sequence::host::Wanted;
@@ -32,7 +32,7 @@ impl Deployer {
             statuses.config_problem =
                 problems.first().inspect(|it| warn!("[Deploy] no deployment has changed: {it}")).cloned();
         }
-        for service in plan(known, &targets) {
+        for service in services(known, &targets) {
             self.start_service(service, &mut candidates, &mut statuses);
         }
         statuses.defined = targets;
@@ -49,7 +49,7 @@ impl Deployer {
         statuses.defined = targets;
         statuses.invalid_tables = problems;
         let before = candidates.deployed_names();
-        self.follow_plan(&before, &mut candidates, &mut statuses);
+        self.follow_definitions(&before, &mut candidates, &mut statuses);
     }
 
     /// Notes that the sequence of these slots has returned, and forgets the deployments that have `ended`.
@@ -70,13 +70,18 @@ impl Deployer {
             statuses.ended.truncate(MAX_DEPLOYMENTS);
         }
         statuses.defined.retain(|it| it.removal.is_none() || !ended.iter().any(|ended| ended.is_same(it)));
-        self.follow_plan(&before, &mut candidates, &mut statuses);
+        self.follow_definitions(&before, &mut candidates, &mut statuses);
     }
 
-    /// Ends the sequences that differ from the plan, and starts those whose deployments are free.
-    fn follow_plan(self: &Arc<Self>, before: &[QualifiedName], candidates: &mut Candidates, statuses: &mut Statuses) {
+    /// Ends the sequences that differ from their definitions, and starts those whose deployments are free.
+    fn follow_definitions(
+        self: &Arc<Self>,
+        before: &[QualifiedName],
+        candidates: &mut Candidates,
+        statuses: &mut Statuses,
+    ) {
         let known = statuses.known();
-        let planned = plan(&known, &statuses.defined);
+        let planned = services(&known, &statuses.defined);
         let mut running = Vec::new();
         for sequence in statuses.sequences.clone() {
             let targets: Vec<_> =
@@ -135,6 +140,7 @@ impl Deployer {
             slot.target = Arc::clone(&target);
             slot.group = group;
             slot.warnings.clear();
+            slot.refusal = None;
             slot.is_outdated = false;
             if let Some(report) = &mut slot.report {
                 report.fit = Fit::Unknown;

@@ -1,0 +1,168 @@
+//! Shows a wait on standard error. A terminal gets a bar and the machines that are changing, in place. A pipe gets lines.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use grapevine_control::wire::facts::Changing;
+use indicatif::{ProgressBar, ProgressStyle};
+use shared::format::{counted, natural, printable};
+use tokio::time::Instant;
+
+use crate::terminal::align;
+
+/// How long a check must keep failing before a pipe hears of it. Most services fail their first checks.
+const ERROR_DELAY: Duration = Duration::from_secs(2);
+const MAX_MACHINES: usize = 8;
+const TICK: Duration = Duration::from_millis(500);
+
+/// The state of a wait at one instant.
+#[derive(Debug, Default)]
+pub(super) struct Frame {
+    pub(super) line: String,
+    pub(super) done: u64,
+    pub(super) total: u64,
+    pub(super) changing: Vec<Changing>,
+}
+
+/// The default shows nothing.
+#[derive(Debug, Default)]
+pub(super) struct Board {
+    is_visible: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    bar: Option<ProgressBar>,
+    printed: String,
+    /// Since when each machine's start has been failing. `None` once that has been printed.
+    failing: BTreeMap<String, Option<Instant>>,
+}
+
+/// Erases the bar when it is dropped.
+pub(super) struct Shown<'a>(&'a Board);
+
+impl Drop for Shown<'_> {
+    fn drop(&mut self) {
+        std::mem::take(&mut *self.0.state()).bar.iter().for_each(ProgressBar::finish_and_clear);
+    }
+}
+
+impl Board {
+    pub(super) fn visible() -> Self {
+        Self { is_visible: true, ..Self::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn open(&self) -> Shown<'_> {
+        Shown(self)
+    }
+
+    pub(super) fn is_in_place(&self) -> bool {
+        self.is_visible && io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
+    }
+
+    /// Hides the bar while `print` writes to standard error.
+    pub(super) fn suspend(&self, print: impl FnOnce()) {
+        let bar = self.state().bar.clone();
+        match bar {
+            Some(bar) => bar.suspend(print),
+            None => print(),
+        }
+    }
+
+    /// A pipe gets the frame's line only if it `is_due` and has changed.
+    pub(super) fn show(&self, mut frame: Frame, is_due: bool) {
+        frame.changing.sort_by_cached_key(|it| (it.activity.seconds_left.is_none(), natural(&it.name)));
+        let mut state = self.state();
+        if self.is_in_place() {
+            state.draw(&frame);
+        } else if self.is_visible {
+            for line in state.news(frame, is_due, Instant::now()) {
+                // Standard error may be closed.
+                drop(writeln!(io::stderr(), "{line}"));
+            }
+        }
+    }
+}
+
+impl State {
+    fn draw(&mut self, Frame { line, done, total, changing }: &Frame) {
+        let (shown, others) = changing.split_at(changing.len().min(MAX_MACHINES));
+        let rows = align(shown.iter().map(|it| [it.name.clone(), it.activity.describe().unwrap_or_default()]));
+        let more = (!others.is_empty()).then(|| format!("and {}", counted(others.len() as u64, "more machine")));
+        let text = rows.into_iter().chain(more).fold(printable(line), |text, row| format!("{text}\n  {row}"));
+
+        let bar = self.bar.get_or_insert_with(|| {
+            let style = ProgressStyle::with_template("[{bar:24}] {elapsed} {msg}");
+            let bar = ProgressBar::new(1)
+                .with_style(style.unwrap_or_else(|_invalid| ProgressStyle::default_bar()).progress_chars("=> "));
+            bar.enable_steady_tick(TICK);
+            bar
+        });
+        bar.update(|state| {
+            state.set_len((*total).max(1));
+            state.set_pos(*done);
+        });
+        bar.set_message(text);
+    }
+
+    fn news(&mut self, Frame { line, changing, .. }: Frame, is_due: bool, now: Instant) -> Vec<String> {
+        let mut lines = Vec::new();
+        if is_due && line != self.printed {
+            lines.push(printable(&line));
+            self.printed = line;
+        }
+
+        let before = std::mem::take(&mut self.failing);
+        for Changing { name, activity } in changing.into_iter().take(MAX_MACHINES) {
+            let Some(seconds_left) = activity.seconds_left else { continue };
+            let mut since = before.get(&name).copied().unwrap_or(Some(now));
+            // Otherwise the failure itself is about to say the same.
+            let has_time = seconds_left > ERROR_DELAY.as_secs();
+            if since.take_if(|since| has_time && now >= *since + ERROR_DELAY).is_some() {
+                lines.extend(activity.describe().map(|text| format!("  {}: {text}", printable(&name))));
+            }
+            self.failing.insert(name, since);
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use grapevine_control::wire::facts::{ActivityOut, ActivityState};
+
+    use super::*;
+
+    /// Returns what a pipe gets while a check fails once a second, for `timeout_s`.
+    fn printed(timeout_s: u64) -> Vec<String> {
+        let mut state = State::default();
+        let began = Instant::now();
+        let at = |second: u64| {
+            let activity = ActivityOut {
+                error: Some(format!("refused at {second}")),
+                seconds_left: Some(timeout_s - second),
+                ..ActivityOut::of(ActivityState::Updating)
+            };
+            let changing = vec![Changing { name: "web-1".to_owned(), activity }];
+            state.news(
+                Frame { line: "stage 1".to_owned(), changing, ..Frame::default() },
+                true,
+                began + Duration::from_secs(second),
+            )
+        };
+        (0..timeout_s).flat_map(at).collect()
+    }
+
+    #[test]
+    fn pipe_gets_a_lasting_error_once_unless_the_failure_is_imminent() {
+        assert_eq!(printed(60), ["stage 1", "  web-1: updating: last error: refused at 2; 58 s left"]);
+        assert_eq!(printed(3), ["stage 1"]);
+    }
+}

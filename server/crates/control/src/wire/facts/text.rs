@@ -1,0 +1,247 @@
+//! The one wording of the three facts, for terminals and the dashboard alike. All of it is safe to print.
+
+use std::cmp::Reverse;
+
+use shared::format::{counted, listed, printable};
+
+use crate::wire::deploy_report::waiting_for;
+use crate::wire::facts::{
+    ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Operation, OperationKind, OperationState,
+    Purpose, RunCount,
+};
+use crate::wire::machine::RunningOut;
+use crate::wire::vitals::Step;
+use crate::wire::wait::{WAITING, Wait, WaitReason};
+
+fn joined(parts: impl IntoIterator<Item = Option<String>>, separator: &str) -> String {
+    printable(&parts.into_iter().flatten().collect::<Vec<_>>().join(separator))
+}
+
+fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
+impl HealthState {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Unhealthy => "unhealthy",
+            Self::NotResponding => "not responding",
+            Self::Offline => "offline",
+            Self::Stopped => "stopped",
+            Self::Drained => "drained",
+            Self::NotStarted => "not started",
+            Self::Starting => "starting",
+            Self::NoCheck => "no check",
+            Self::Healthy => "healthy",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl RunningOut {
+    /// Returns `v3` or `candidate v4`.
+    pub fn label(&self) -> String {
+        format!("{}v{}", if self.candidate { "candidate " } else { "" }, self.version)
+    }
+}
+
+impl ActivityOut {
+    /// Returns `None` if the machine is doing nothing.
+    pub fn word(&self) -> Option<&'static str> {
+        Some(match (self.state, self.purpose) {
+            (ActivityState::Updating, Purpose::Release) => "updating",
+            (ActivityState::Updating, Purpose::Restart) => "restarting",
+            (ActivityState::Updating, Purpose::Drain) => "draining",
+            (ActivityState::Reverting, _) => "reverting",
+            (ActivityState::Soaking, _) => "soaking",
+            (ActivityState::Failed, _) => "failed",
+            (ActivityState::Waiting, _) => "waiting",
+            (ActivityState::Downloading, _) => "downloading",
+            (ActivityState::Passed, _) => "passed",
+            (ActivityState::None, _) => return None,
+        })
+    }
+
+    /// Returns a phrase such as `waiting for web-2` or `updating: starting; last error: refused; 52 s left`.
+    pub fn describe(&self) -> Option<String> {
+        let word = self.word()?;
+        let is_waiting = self.state == ActivityState::Waiting;
+        Some(if is_waiting { self.describe_wait() } else { joined([Some(word.to_owned()), self.detail()], ": ") })
+    }
+
+    /// Returns the step and the error, if there are any.
+    pub fn detail(&self) -> Option<String> {
+        let error = self.error.as_deref().map(first_line);
+        if self.state == ActivityState::Failed {
+            return error.map(printable);
+        }
+
+        let step = self.step.and_then(|step| match step {
+            Step::Unpacking => Some("unpacking"),
+            Step::Checking => Some("running its check"),
+            Step::Draining => Some("draining"),
+            Step::Reloading => Some("reloading"),
+            Step::Starting => Some("starting"),
+            Step::Returning => Some("returning to service"),
+            Step::Soaking | Step::Other => None,
+        });
+        let silence = self.seconds_left.map(|_| "no response yet".to_owned());
+        let error = error.map(|error| format!("last error: {error}")).or(silence);
+        let left = self.seconds_left.map(|seconds| format!("{seconds} s left"));
+        Some(joined([step.map(str::to_owned), error, left], "; ")).filter(|detail| !detail.is_empty())
+    }
+
+    fn describe_wait(&self) -> String {
+        printable(&match (&self.awaited, &self.wait, &self.error) {
+            (Some(names), ..) => waiting_for(names),
+            (None, Some(Wait { reason, machines, .. }), _) if !machines.is_empty() => {
+                let state = match reason {
+                    WaitReason::Drained => " (drained)",
+                    WaitReason::Offline => " (offline)",
+                    WaitReason::Unhealthy => " (unhealthy)",
+                    WaitReason::Failed | WaitReason::Halted => " (failed)",
+                    WaitReason::Limit
+                    | WaitReason::Zone
+                    | WaitReason::Soak
+                    | WaitReason::Outdated
+                    | WaitReason::Reconnecting
+                    | WaitReason::Configuration
+                    | WaitReason::Unconfirmed
+                    | WaitReason::NoMachine
+                    | WaitReason::Other => "",
+                };
+                format!("waiting for {}{state}", listed(machines))
+            }
+            (None, Some(wait), _) => format!("waiting: {}", wait.cause()),
+            (None, None, Some(reason)) => format!("waiting: {}", first_line(reason)),
+            (None, None, None) => WAITING.to_owned(),
+        })
+    }
+}
+
+impl MachineFacts {
+    /// Returns the most telling of its facts, where there is room for only one word.
+    pub fn word(&self) -> &'static str {
+        let is_out = self.health < HealthState::NotStarted && self.activity.state > ActivityState::Failed;
+        match self.activity.word() {
+            Some(word) if !is_out => word,
+            _ => self.health.word(),
+        }
+    }
+
+    /// Returns its releases and marks, such as `v3 (held)`. With `has_names`, each release has its name.
+    pub fn describe_runs(&self, has_names: bool) -> String {
+        let release =
+            |it: &RunningOut| Some(if has_names { format!("{} {}", it.name, it.label()) } else { it.label() });
+        let runs =
+            if self.runs.is_empty() { "nothing".to_owned() } else { joined(self.runs.iter().map(release), ", ") };
+
+        let marks = [(self.held, "held"), (self.drifted, "drifted")];
+        let marks = joined(marks.map(|(applies, mark)| applies.then(|| mark.to_owned())), ", ");
+        if marks.is_empty() { runs } else { format!("{runs} ({marks})") }
+    }
+}
+
+impl FleetFacts {
+    /// Returns a phrase such as `healthy on 6 of 12; 4 offline, 1 unhealthy, 1 drained`.
+    pub fn describe_health(&self) -> String {
+        let is_unchecked = self.count(HealthState::Healthy) == 0 && self.count(HealthState::NoCheck) > 0;
+        let lead = if is_unchecked { HealthState::NoCheck } else { HealthState::Healthy };
+        let mut others: Vec<_> = self.health.iter().filter(|(health, _)| **health != lead).collect();
+        others.sort_by_key(|(_, count)| Reverse(**count));
+
+        let share = format!("{} on {} of", lead.word(), self.count(lead));
+        if others.is_empty() {
+            return format!("{share} {}", counted(self.total().into(), "machine"));
+        }
+
+        let others = joined(others.iter().map(|(health, count)| Some(format!("{count} {}", health.word()))), ", ");
+        let missing: Vec<_> = self.missing.iter().cloned().collect();
+        let lack = (!missing.is_empty()).then(|| format!("it lacks {}", listed(&missing)));
+        joined([Some(format!("{share} {}", self.total())), Some(others), lack], "; ")
+    }
+
+    /// Returns whether the machines run several artifacts, which the text must then tell apart.
+    pub fn has_names(&self) -> bool {
+        let subject = self.operation.iter().flat_map(|it| &it.subject).map(|it| &it.name);
+        let mut names = self.runs.iter().map(|it| &it.release.name).chain(subject).chain(&self.missing);
+        names.next().is_some_and(|first| names.any(|name| name != first))
+    }
+
+    /// Returns the releases of each name.
+    pub fn runs_by_name(&self) -> impl Iterator<Item = &[RunCount]> {
+        self.runs.chunk_by(|one, other| one.release.name == other.release.name)
+    }
+
+    /// Returns a phrase such as `v3 on 8, v2 on 4; 1 held`.
+    pub fn describe_runs(&self) -> String {
+        let has_names = self.has_names();
+        let of_name = |counts: &[RunCount]| {
+            let name = if has_names { counts.first().map(|it| it.release.name.clone()) } else { None };
+            let releases = counts.iter().map(|it| Some(format!("{} on {}", it.release.label(), it.machines)));
+            Some(joined([name, Some(joined(releases, ", "))], " "))
+        };
+
+        let nothing = self.runs.is_empty().then(|| "nothing".to_owned());
+        let marks = [(self.held, "held"), (self.drifted, "drifted")];
+        let marks = marks.map(|(count, mark)| (count > 0).then(|| format!("{count} {mark}")));
+        joined(self.runs_by_name().map(of_name).chain([nothing]).chain(marks), "; ")
+    }
+}
+
+impl Operation {
+    /// Returns a phrase such as `rollout of v4`. With `has_names`, it names the artifact.
+    pub fn title(&self, has_names: bool) -> String {
+        let subject = self.subject.as_ref();
+        let name = match subject {
+            Some(subject) if has_names => format!("{} ", subject.name),
+            Some(_) | None => String::new(),
+        };
+        let release = subject.map_or_else(|| "another artifact".to_owned(), |it| format!("{name}v{}", it.version));
+        printable(&match (self.kind, subject.and_then(|it| it.restored)) {
+            (OperationKind::Rollout, _) => format!("rollout of {release}"),
+            (OperationKind::Rollback, Some(restored)) => format!("rollback to {name}v{restored}, as {release}"),
+            (OperationKind::Rollback, None) => format!("rollback of {release}"),
+            (OperationKind::Update, _) => format!("update to {release}"),
+            (OperationKind::Restart, _) => "restart".to_owned(),
+            (OperationKind::Drain, _) => "drain".to_owned(),
+        })
+    }
+
+    /// Returns a phrase such as `stage 2 of 3; passed on 1 of 12; updating web-2`. `obstacle` words its `wait` or `halt`,
+    /// whose remedy is a command in a terminal and a button in the dashboard.
+    pub fn progress(&self, obstacle: Option<String>) -> String {
+        let group = |words: &str, names: &[String]| (!names.is_empty()).then(|| format!("{words} {}", listed(names)));
+        let stage = self.stage.map(|(stage, count)| format!("stage {stage} of {count}"));
+        let place = stage.as_ref().map(|stage| format!(" in {stage}")).unwrap_or_default();
+        let reason = self.reason.as_deref().map(|reason| first_line(reason).to_owned());
+        let Self { done, total, .. } = self;
+        let share =
+            if stage.is_some() { format!("passed on {done} of {total}") } else { format!("{done} of {total} done") };
+
+        let verb = match self.kind {
+            OperationKind::Restart => "restarting",
+            OperationKind::Drain => "draining",
+            OperationKind::Rollout | OperationKind::Rollback | OperationKind::Update => "updating",
+        };
+        let active = group(verb, &self.active);
+        let reverting = group("reverting", &self.reverting);
+        let failed = group("failed on", &self.failed);
+        let absent = group("waiting for the return of", &self.absent);
+
+        let parts = match self.state {
+            OperationState::Failed => vec![Some(joined([failed, reason], ": ")), reverting, obstacle],
+            OperationState::Blocked => vec![obstacle.or(Some("blocked".to_owned()))],
+            OperationState::Paused => {
+                vec![Some(joined([Some(format!("paused{place}")), reason], ", because ")), Some(share), active, failed]
+            }
+            OperationState::Running => vec![stage, Some(share), active, reverting, failed, absent],
+            OperationState::Aborted => {
+                vec![Some(joined([Some(format!("aborted{place}")), reason], ": ")), reverting, obstacle]
+            }
+            OperationState::Incomplete | OperationState::Unknown => vec![Some(share), absent],
+            OperationState::Finished => vec![Some("finished".to_owned())],
+        };
+        joined(parts, "; ")
+    }
+}

@@ -1,0 +1,87 @@
+//! What the servers have said about the machine's policy, holds and drains.
+
+use grapevine_control::rollout::participant::Pacing;
+use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
+
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::host::{Host, Wanted};
+use crate::deploy::sequence::member::Member;
+use crate::deploy::sequence::planner::{Id, Move};
+
+impl<H: Host> Sequence<H> {
+    /// Returns whether the machine has been held or forgotten, and has yet to act on that.
+    pub(crate) fn has_new_mark(&self) -> bool {
+        let usable = || self.members.iter().filter(|member| member.is_usable());
+        usable().map(|it| it.seen.orders.hold).max() > usable().map(|it| it.state.hold).max()
+    }
+
+    pub(crate) fn has_heard(&self) -> bool {
+        !self.is_counted() || self.members.iter().any(|it| it.seen.orders.latest.is_some())
+    }
+
+    /// Returns whether the servers may have given the service's slot to another machine.
+    pub(crate) fn is_slot_in_doubt(&self) -> bool {
+        self.state.slot.is_some() && self.is_paced() && (!self.has_heard() || self.has_new_mark())
+    }
+
+    /// Returns whether a state file has been lost, and no server has yet repeated the policy and the hold that it had.
+    pub(crate) fn lacks_orders(&self) -> bool {
+        let lacks = |Member { state, seen: Wanted { orders, .. }, .. }: &Member<H>| {
+            state.is_adopted && state.name.is_none() && orders.latest.is_none() && orders.pacing != Pacing::None
+        };
+        !self.is_one_run && !self.is_paced() && self.members.iter().any(lacks)
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.members.iter().map(|member| member.state.hold).max().is_some_and(|hold| hold.is_held)
+    }
+
+    /// Returns how long the machine waits without a server, if any has told it of a policy.
+    pub(crate) fn delay_ms(&self) -> Option<u64> {
+        self.members.iter().filter_map(|member| member.state.turn_delay_ms).max()
+    }
+
+    /// Returns whether a server relies on the machine to wait for its slot.
+    pub(crate) fn is_counted(&self) -> bool {
+        self.delay_ms() == Some(ENDLESS_MS)
+    }
+
+    /// Returns whether any name of the service has a policy, which a server can enforce.
+    pub(crate) fn is_paced(&self) -> bool {
+        let is_declared =
+            self.members.iter().any(|it| it.target.service.as_ref().is_some_and(|it| it.policy.is_some()));
+        let is_enforced = match self[Id(0)].seen.orders.pacing {
+            Pacing::None => false,
+            Pacing::Names => self.delay_ms().is_some(),
+            Pacing::Services | Pacing::Sets => self.delay_ms().is_some() || is_declared,
+        };
+        is_enforced && !self.is_one_run
+    }
+
+    /// Returns whether the machine has never started the service, and has found every name already published.
+    pub(crate) fn may_be_new(&self) -> bool {
+        !self.members.iter().any(|it| it.has_run() || it.state.is_adopted || it.attempts.was_unpublished)
+    }
+
+    /// Returns the latest order to drain or undrain that a deployment has stored.
+    pub(crate) fn drain_mark(&self) -> HoldMark {
+        self.members.iter().filter_map(|member| member.state.drain).max().unwrap_or_default()
+    }
+
+    /// Includes an order that has only been heard.
+    pub(crate) fn latest_drain_mark(&self) -> HoldMark {
+        self[Id(0)].seen.orders.drain.max(self.drain_mark())
+    }
+
+    /// Returns whether `--now` covers a move.
+    pub(crate) fn is_urgent(&self, part: Move) -> bool {
+        let Member { seen, target, key, .. } = &self[part.id];
+        let declared = Vec::from_iter(target.service_name());
+        seen.orders.urgent(self.round_ms).any(|it| it.covers(&declared, *key, self.describe(part)))
+    }
+
+    /// Returns whether an operator keeps the service from changing.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_held() || self.state.maintenance.is_active()
+    }
+}

@@ -1,0 +1,169 @@
+//! Which releases belong together. The members of a set are published together, but gossip delivers them one by one.
+//!
+//! A release is linked only together with those that it needs: the other candidates of its rollout, and the versions that a
+//! server says it is tied to. Until they are accepted, those are its *partners*.
+
+use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::participant::Pacing;
+use grapevine_control::wire::set::Tie;
+use shared::ids::Version;
+use shared::wire::deployment::Release;
+use shared::wire::status::NameKey;
+
+use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::host::{Goal, Host};
+use crate::deploy::sequence::member::Member;
+use crate::deploy::sequence::planner::{Id, Partner};
+
+impl<H: Host> Member<H> {
+    pub(crate) fn ties(&self) -> &[Tie] {
+        self.seen.orders.ties.as_ref().map_or(&[], |(_, ties)| ties)
+    }
+
+    /// Returns the current release if the machine may still go back from it.
+    pub(crate) fn unaccepted(&self) -> Option<&Release> {
+        self.state.trial.as_ref().map(|trial| &trial.release).or(self.unproven())
+    }
+
+    /// Returns the version that a release stands for, which is the latest one if that has its content.
+    pub(crate) fn rank(&self, release: &Release) -> Version {
+        let same = self.seen.version.as_ref().filter(|goal| goal.content == release.content);
+        same.map_or(release.version, |goal| goal.update.version.max(release.version))
+    }
+
+    /// Returns the version that its unaccepted release stands for. A candidate is built on its base.
+    pub(crate) fn unaccepted_rank(&self) -> Option<Version> {
+        match &self.state.trial {
+            Some(trial) => Some(self.promotion().map_or(trial.base, |goal| goal.update.version)),
+            None => self.unproven().map(|release| self.rank(release)),
+        }
+    }
+}
+
+impl<H: Host> Sequence<H> {
+    pub(crate) fn named(&self, name: NameKey) -> impl Iterator<Item = Id> + Clone + use<'_, H> {
+        self.ids().filter(move |id| self[*id].key == name)
+    }
+
+    /// Returns the deployments of the other names in the newest rollout of `id`.
+    pub(crate) fn others_in_rollout(&self, id: Id) -> Vec<Id> {
+        let others = self[id].seen.participant.set().iter().filter(|name| **name != self[id].key);
+        others.flat_map(|name| self.named(*name)).filter(|other| self[*other].target.removal.is_none()).collect()
+    }
+
+    pub(crate) fn all_in_rollout(&self, id: Id) -> Vec<Id> {
+        [vec![id], self.others_in_rollout(id)].concat()
+    }
+
+    /// Returns the latest version of `id` if it may be part of a set, and no server has answered that yet.
+    pub(crate) fn inquiry(&self, id: Id) -> Option<Version> {
+        let Member { seen, state, key, .. } = &self[id];
+        let latest = seen.latest.as_ref()?;
+        let is_answered = seen.orders.ties.as_ref().is_some_and(|(answered, _)| *answered >= latest.version);
+        let is_in_place = state.releases.live.as_ref().is_some_and(|live| live.version >= latest.version)
+            || (state.partners.is_empty() && self[id].current().is_some_and(|it| Some(it.content) == latest.content));
+        let may_have_sets = || {
+            seen.orders.pacing == Pacing::Sets
+                && (self.is_counted() || (self.state.slot.is_some() && !self.is_paced()))
+                && !self.is_one_run
+                && self.members.iter().any(|other| other.key != *key)
+        };
+
+        let matters = || !is_in_place || self.ids().any(|other| self.tied_to(other).any(|it| it == id));
+        (!is_answered && may_have_sets() && matters()).then_some(latest.version)
+    }
+
+    /// Returns the deployments that a due version of `id` is tied to.
+    pub(crate) fn tied_to(&self, id: Id) -> impl Iterator<Item = Id> + use<'_, H> {
+        let ties = if self.due_version(id).is_some() { self[id].ties() } else { &[] };
+        ties.iter().flat_map(move |tie| self.named(tie.name))
+    }
+
+    /// Returns whether another name's latest version shows that a newer version of `id` is on its way.
+    ///
+    /// Suppose that cert v2 and key v2 have failed, and are rolled back. cert v3 arrives first, with the content that the machine
+    /// runs. It is new enough for key v2, but belongs to key v3.
+    pub(crate) fn is_overtaken(&self, id: Id) -> bool {
+        let mut ties = self.tied_to(id).flat_map(|other| self[other].ties());
+        ties.any(|tie| self[id].seen.latest.as_ref().is_some_and(|it| it.file == tie.file && it.version < tie.version))
+    }
+
+    /// Returns the deployments whose live release is too old for the latest version of `id`, each with the least version.
+    pub(crate) fn unmet_ties(&self, id: Id) -> Vec<(Id, Version)> {
+        let is_unmet = |other: Id, tie: &Tie| {
+            let Member { seen, target, .. } = &self[other];
+            let exists = seen.latest.as_ref().map_or(!seen.is_unpublished, |latest| latest.file == tie.file);
+            let has_it =
+                |it: Id| self[it].state.releases.live.as_ref().is_some_and(|live| self[it].rank(live) >= tie.version);
+            exists && target.removal.is_none() && !self.other_paths(other).chain([other]).any(has_it)
+        };
+
+        let mut unmet = Vec::new();
+        for tie in self[id].ties() {
+            unmet.extend(self.named(tie.name).filter(|other| is_unmet(*other, tie)).map(|other| (other, tie.version)));
+        }
+        unmet
+    }
+
+    /// Returns the deployments that a new release of `id` needs beside it.
+    pub(crate) fn needs(&self, id: Id, is_candidate: bool) -> Vec<Id> {
+        let candidates = if is_candidate { self.others_in_rollout(id) } else { Vec::new() };
+        let tied = self.unmet_ties(id).into_iter().map(|(other, _)| other).filter(|other| !candidates.contains(other));
+        tied.chain(candidates.iter().copied()).collect()
+    }
+
+    /// Returns whether a deployment has `version` or a later one, and has yet to change to it.
+    pub(crate) fn can_reach(&self, id: Id, version: Version) -> bool {
+        let has_arrived = |goal: &Goal| goal.update.version >= version;
+        self.due_version(id).is_some_and(has_arrived)
+            || (self.is_granted(id) && self[id].seen.latest.as_ref().is_some_and(|it| it.version >= version))
+    }
+
+    /// Returns a name without which the latest version of `id` cannot go live, or its candidate cannot be tried.
+    pub(crate) fn awaited_member(&self, id: Id, is_candidate: bool) -> Option<QualifiedName> {
+        let comes_along =
+            |other: Id, version| self.others_in_rollout(id).contains(&other) || self.can_reach(other, version);
+        let is_awaited = |&(other, version): &(Id, Version)| {
+            self[other].unaccepted_rank() < Some(version) && !(is_candidate && comes_along(other, version))
+        };
+        self.unmet_ties(id).into_iter().find(is_awaited).map(|(other, _)| self[other].target.name().clone())
+    }
+
+    /// Returns the name for which the offered candidate waits.
+    pub(crate) fn awaited_by_offer(&self, id: Id) -> Option<QualifiedName> {
+        self[id].offer()?;
+        let needed = self.needs(id, true);
+        let mut earlier =
+            self[id].seen.awaited.iter().filter(|name| needed.iter().all(|it| self[*it].target.name() != *name));
+        self.missing(id).pop().or_else(|| earlier.next().cloned()).or_else(|| self.awaited_member(id, true))
+    }
+
+    pub(crate) fn ties(&self) -> Vec<Vec<Id>> {
+        self.ids().map(|id| self.needs(id, false)).collect()
+    }
+
+    pub(crate) fn has_accepted(&self, &(name, version): &(NameKey, Version)) -> bool {
+        self.named(name).any(|id| self[id].state.releases.live.as_ref().is_some_and(|live| live.version >= version))
+    }
+
+    /// Returns the deployments that have a partner's release, or a later one, and may still go back from it.
+    pub(crate) fn trying_partner(
+        &self,
+        &(name, version): &(NameKey, Version),
+    ) -> impl Iterator<Item = Id> + use<'_, H> {
+        self.named(name).filter(move |id| self[*id].unaccepted().is_some_and(|it| it.version >= version))
+    }
+
+    pub(crate) fn partners(&self, id: Id) -> Vec<Partner> {
+        let member = &self[id];
+        let rollout = |it: &Member<H>| it.state.trial.as_ref().map(|trial| trial.rollout);
+        let partner = |other: Id| Partner {
+            id: other,
+            is_exact: rollout(member).is_some()
+                && rollout(member) == rollout(&self[other])
+                && member.promotion().is_none(),
+        };
+        let open = member.state.partners.iter().filter(|it| member.unaccepted().is_some() && !self.has_accepted(it));
+        open.flat_map(|it| self.trying_partner(it)).map(partner).collect()
+    }
+}

@@ -1,0 +1,145 @@
+//! The panel of the current operation: its state, its controls, its stages and its errors.
+
+use std::time::Duration;
+
+use dashboard::releases::{self, Line};
+use dashboard::views;
+use grapevine_control::wire::facts::OperationState;
+use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
+use grapevine_control::wire::rollout::StagesState;
+use leptos::prelude::*;
+
+use super::actions::{Action, confirmation};
+use super::overview::Facts;
+use super::state::NamePage;
+use crate::components::focus;
+use crate::components::reactive::{Flag, click, flag, memo, part, rows};
+use crate::pages::{remedies, rollback};
+use crate::recent_frames::remaining_s;
+use crate::session::Session;
+use crate::{rest, user};
+
+const COUNTDOWN_STEP: Duration = Duration::from_secs(1);
+
+/// `page` is the name that the controls act on, if any is published. `home` is the ID of the element that gets the focus back.
+pub(super) fn panel(session: Session, facts: Facts, page: Option<NamePage>, home: &'static str) -> AnyView {
+    let release = move |read: fn(&ReleaseOut) -> bool| page.and_then(|page| page.release.map(read)) == Some(true);
+    let lead = move || {
+        let shows_errors = release(|it| it.machines.iter().any(|machine| machine.error.is_some()));
+        let line = Line::operation_above_details(facts.read().as_ref()?, shows_errors);
+        Some(line.as_ref().map_or_else(|| view! { <p class="lead">"None yet"</p> }.into_any(), views::facts::lead))
+    };
+
+    let pending = RwSignal::new(None);
+    let is_undoing = RwSignal::new(false);
+    let wait = memo(move || facts.read().as_ref()?.operation.as_ref()?.wait.clone());
+    view! {
+        <div class="title">
+            <div><h3>"Operation"</h3>{part(lead)}</div>
+            {page.map(|page| controls(page, facts, pending, is_undoing, home))}
+        </div>
+        {page.map(|page| confirmations(page, pending, is_undoing, home))}
+        {remedies::of_wait(session, wait)}
+        {page.map(details)}
+    }
+    .into_any()
+}
+
+fn details(page: NamePage) -> AnyView {
+    let clock = Trigger::new();
+    if let Ok(timer) = set_interval_with_handle(move || clock.notify(), COUNTDOWN_STEP) {
+        on_cleanup(move || timer.clear());
+    }
+    let stages = move |release: &ReleaseOut| {
+        if release.count(ReleaseState::Trying) > 0 {
+            clock.track();
+        }
+        views::releases::stages(release, remaining_s)
+    };
+
+    view! {
+        {part(move || page.release.map(releases::extent_of_abort)?.map(|extent| view! { <p>{extent}</p> }))}
+        {part(move || page.release.map(|release| views::releases::errors(&release.machines)))}
+        {part(move || page.release.map(stages)?)}
+    }
+    .into_any()
+}
+
+fn controls(
+    page: NamePage,
+    facts: Facts,
+    pending: RwSignal<Option<Action>>,
+    is_undoing: RwSignal<bool>,
+    home: &'static str,
+) -> AnyView {
+    let state = memo(move || page.release.map(|it| it.stages.as_ref().map(|stages| stages.state)).flatten());
+    let is_open = move || matches!(state.get(), Some(StagesState::Running | StagesState::Paused));
+    let is_aborted = move || state.get() == Some(StagesState::Aborted);
+    let is_in_turns = move || {
+        let is_release = facts.read().iter().flat_map(|it| &it.operation).any(|it| it.subject.is_some());
+        is_release && !is_open() && page.release.map(|it| it.count(ReleaseState::Ready) > 0) == Some(true)
+    };
+    let ask = move |action: Action, label: &'static str, is_offered: Flag| {
+        let is_hidden = flag(move || !is_offered() || (action.needs_unscoped_token() && user::is_scoped()));
+        view! { <button type="button" hidden=is_hidden on:click=click(move |_| pending.set(Some(action)))>{label}</button> }
+    };
+
+    // A candidate is not rolled back, but aborted or discarded.
+    let has_past = move || state.get().is_none() && page.release.map(|release| release.version > 1) == Some(true);
+    let has_failed =
+        move || facts.read().iter().flat_map(|it| &it.operation).any(|it| it.state == OperationState::Failed);
+    let undo = move |_| {
+        is_undoing.set(true);
+        focus::soon(rollback::CANCEL_ID);
+    };
+    let toggle = move || match state.get()? {
+        StagesState::Running => Some(pace_button(page, "Pause", "stages/pause", "Paused the rollout.", home)),
+        StagesState::Paused => Some(pace_button(page, "Resume", "stages/resume", "Resumed the rollout.", home)),
+        StagesState::Promoted | StagesState::Aborted | StagesState::Superseded => None,
+    };
+    view! {
+        <div class="deeds" hidden=flag(move || !page.may_change())>
+            {part(toggle)}
+            {ask(Action::Abort, "Abort…", flag(is_open))}
+            {ask(Action::Retry, "Retry…", flag(is_aborted))}
+            {ask(Action::Dismiss, "Discard…", flag(is_aborted))}
+            {ask(Action::Hurry, "Change all machines now…", flag(is_in_turns))}
+            <button type="button" class:primary=flag(has_failed) hidden=flag(move || !has_past()) on:click=click(undo)>"Roll back…"</button>
+        </div>
+    }
+    .into_any()
+}
+
+/// Renders the button that pauses or resumes the rollout, which is the primary action while that is open.
+fn pace_button(
+    page: NamePage,
+    label: &'static str,
+    action: &'static str,
+    done: &'static str,
+    home: &'static str,
+) -> AnyView {
+    let send = move |_| {
+        let changed_at = untrack(|| page.release.map(|release| release.changed_at.clone())).unwrap_or_default();
+        page.send(done, async move |user, id| rest::releases::control(&user, &id, action, &changed_at, false).await);
+        focus::by_id(home).iter().for_each(focus::focus_without_scroll);
+    };
+    view! { <button type="button" class="primary needs-unscoped" on:click=click(send)>{label}</button> }.into_any()
+}
+
+fn confirmations(
+    page: NamePage,
+    pending: RwSignal<Option<Action>>,
+    is_undoing: RwSignal<bool>,
+    home: &'static str,
+) -> AnyView {
+    let close = move |_| {
+        is_undoing.set(false);
+        focus::soon(home);
+    };
+    let undo = move |()| rollback::confirmation(page.session, (page.acting_user(), page.id.get_value()), None, close);
+    view! {
+        {rows(move || Vec::from_iter(pending.get()), |action| format!("{action:?}"), move |action| confirmation(page, action, pending, home))}
+        {rows(move || Vec::from_iter(is_undoing.get().then_some(())), |()| String::new(), undo)}
+    }
+    .into_any()
+}
