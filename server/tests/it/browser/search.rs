@@ -149,7 +149,12 @@ mod slow {
         browser.wait_for_text("faults", "partitioned from").await;
         browser.click_button("Heal").await;
 
-        let size = "return parseFloat(getComputedStyle(document.querySelector('h1')).fontSize)";
+        // The headline is smaller beside a count of problems, which the partition may still cause. Measure it in that state.
+        let size = "const count = document.querySelector('.problem-count'), was = count.hidden;
+            count.hidden = false;
+            const size = parseFloat(getComputedStyle(document.querySelector('h1')).fontSize);
+            count.hidden = was;
+            return size";
         let before = browser.eval(size).await.unwrap().as_f64().unwrap();
         let press = "document.dispatchEvent(new KeyboardEvent('keydown', { key: 'p', bubbles: true }))";
         // The shortcut is ignored while an input has the focus.
