@@ -1,4 +1,4 @@
-# A demonstration on one machine: RabbitMQ, the API, a bridge and three peers. See docs/CONTAINERS.md.
+# A demonstration on one machine: RabbitMQ, the API, a bridge and three peers. See docs/operate/containers.md.
 # Nothing here is authenticated or encrypted, so keep the published ports on loopback.
 name: grapevine
 

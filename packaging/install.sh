@@ -209,7 +209,7 @@ is_packaged() { dpkg-query -W -f '${Status}' grapevine 2>/dev/null | grep -q ' o
 
 # Sets INIT, and the FORMAT and PREFIX of the installation. An existing one keeps its format.
 inspect_machine() {
-    [ "$(uname -s)" != Darwin ] || fail "production servers and peers need Linux; see \"macOS\" in INSTALL.md for the client" 2
+    [ "$(uname -s)" != Darwin ] || fail "production servers and peers need Linux; see \"macOS\" in reference/installation.md for the client" 2
     [ "$(id -u)" = 0 ] || fail "run this script as root" 2
     if [ -d /run/systemd/system ]; then
         INIT=systemd
@@ -315,7 +315,7 @@ unpack() {
     attempt "run the new binary" "$NEW" --version
     old=$("$INSTALLED" --version 2>/dev/null | awk '{ print $2 }')
     if [ "$(printf '%s\n' "$old" "$VERSION" | sort -t . -k 1,1n -k 2,2n -k 3,3n | tail -n 1)" != "$VERSION" ]; then
-        fail "Grapevine $old is installed, which is newer than $VERSION; UPGRADING.md explains how to go back" 2
+        fail "Grapevine $old is installed, which is newer than $VERSION; operate/upgrades.md explains how to go back" 2
     fi
 }
 
@@ -391,10 +391,10 @@ refuse_conflicts() {
             ;;
         server--* | install--invited)
             if [ -n "$RUNNING" ] || [ -e $DATA/grapevine.db ]; then
-                fail "this machine has run Grapevine outside a cluster; SECURITY.md explains how to create or join one" 2
+                fail "this machine has run Grapevine outside a cluster; operate/security.md explains how to create or join one" 2
             fi
             [ "$(setting "" data-dir)$(setting $table data-dir)" = $DATA ] ||
-                fail "$CONFIG has another data-dir than $DATA; create or join the cluster as in SERVICE.md" 2
+                fail "$CONFIG has another data-dir than $DATA; create or join the cluster as in operate/systemd.md" 2
             ;;
     esac
 }
@@ -528,7 +528,7 @@ join() {
     # A new cluster requires signatures, without which the peer would refuse to start.
     [ "$ACTION-$WAS_ROLE" != server- ] || return 0
     if [ -n "$CONFIG_FROM" ] && ! administer cluster status --json 2>/dev/null | grep -q '"signatures_required":true'; then
-        fail "--config-from needs a cluster that requires signatures; SECURITY.md explains how to require them" 2
+        fail "--config-from needs a cluster that requires signatures; operate/security.md explains how to require them" 2
     fi
 }
 
@@ -855,7 +855,7 @@ start_service() {
     role=$(member_role)
     [ -n "$role" ] || return 0
     if [ "$role-$WAS_ROLE" = bridge- ]; then
-        say "Joined as a bridge. SERVICE.md explains how to configure and start it."
+        say "Joined as a bridge. operate/systemd.md explains how to configure and start it."
         return
     fi
     if [ -n "$INVITATION" ] || [ "$ACTION" = server ] || ! $WAS_INSTALLED; then

@@ -49,7 +49,7 @@ stage_prefix() {
     install -D -m 644 packaging/systemd/grapevine.sysusers "$prefix/lib/sysusers.d/grapevine.conf"
     install -D -m 644 -t "$prefix/share/grapevine" packaging/grapevine.toml packaging/systemd/*.conf
     install -D -m 644 -t "$prefix/share/grapevine/monitoring" packaging/monitoring/{alerts.yml,grafana.json}
-    install -D -m 644 -t "$doc/docs" docs/*
+    find docs -type f -exec install -D -m 644 {} "$doc/{}" \;
     install -m 644 -t "$doc" README.md CHANGELOG.md
     install -m 644 LICENSE "$doc/copyright"
     install -m 644 -t "$doc" "$WORK/THIRD-PARTY-NOTICES.gz"

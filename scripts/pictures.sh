@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Regenerates the pictures from a running overlay: docs/ripple.svg, docs/dashboard.png, docs/dark.png, docs/files.png,
-# docs/releases.png, docs/abort.webp.
+# Regenerates the pictures in docs/pictures from a running overlay.
 # Needs the packages chromium, chromium-driver and webp, and a binary (make build, or make run).
 # It listens on twelve ports from PORT (default 18080).
 set -euo pipefail
@@ -45,15 +44,15 @@ upload notes.txt 2000
 upload song.ogg 3000000
 upload model.onnx 9000000
 upload release.tar 400000
-curl -sf "$api/recording?format=9" | "$target/debug/examples/ripple" >docs/ripple.svg
+curl -sf "$api/recording?format=9" | "$target/debug/examples/ripple" >docs/pictures/ripple.svg
 
 # picture FILE PLACE FLAG...
 picture() {
     local file=$1 place=$2
     shift 2
     chromium --headless --no-sandbox --hide-scrollbars --user-data-dir="$work/chromium" --window-size=1280,860 \
-        --virtual-time-budget=4000 --screenshot="docs/$file" "$@" "$api/ui/$place" >"$work/chromium.log" 2>&1 || die "$(cat "$work/chromium.log")"
-    say "docs/$file"
+        --virtual-time-budget=4000 --screenshot="docs/pictures/$file" "$@" "$api/ui/$place" >"$work/chromium.log" 2>&1 || die "$(cat "$work/chromium.log")"
+    say "docs/pictures/$file"
 }
 latest=$(curl -s -H 'X-User-Id: alice' "$api/files?limit=1" | cut -d '"' -f 4)
 picture dashboard.png "#live/$latest"
@@ -99,5 +98,5 @@ chromedriver --port="$((port + 9))" --allowed-ips=127.0.0.1 >"$work/chromedriver
 pids+=($!)
 is_live() { curl -s "$api/releases" | grep -q '"counts":{"live":5}'; }
 until_so is_live
-python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/" docs/abort.webp
-say docs/abort.webp
+python3 scripts/animate.py "http://127.0.0.1:$((port + 9))" "$api/ui/" docs/pictures/abort.webp
+say docs/pictures/abort.webp

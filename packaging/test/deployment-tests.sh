@@ -34,12 +34,12 @@ drop_in_allows_a_deployment() {
     eventually prints 2 on web1 sh -c 'find /etc/nginx/.live.releases -name site.conf | wc -l'
 }
 
-# web1 has the deployment from SERVICE.md, and web3 gets the one from DEPLOYMENTS.md.
+# web1 has the deployment from operate/systemd.md, and web3 gets the one from reference/deployments.md.
 nginx_check_rejects_a_broken_release() {
     local name load
     start_nginx web3
     on web1 cat /usr/local/bin/check-nginx | on web3 install /dev/stdin /usr/local/bin/check-nginx
-    example DEPLOYMENTS.md "Deployments" 2 | sed -n '/^\[\[peer.deploy/,$p' | append web3 "$CONFIG"
+    example reference/deployments.md "Deployments" 2 | sed -n '/^\[\[peer.deploy/,$p' | append web3 "$CONFIG"
     follow web3 "Deployments" 2 3 4
     eventually prints 204 http_status web3 8080/
 
@@ -83,12 +83,12 @@ large_file_is_stored_once() {
 install_application() {
     on web2 useradd --system "$1"
     on web2 install -d -o grapevine "/srv/$1"
-    example DEPLOYMENTS.md "Deploy an application with state" 2 | sed "s/shop/$1/g" |
+    example reference/deployments.md "Deploy an application with state" 2 | sed "s/shop/$1/g" |
         append web2 "/etc/systemd/system/$1.service"
     on web2 mkdir -p /etc/systemd/system/grapevine-peer.service.d
     printf '%s\n' '[Service]' "ReadWritePaths=/srv/$1" "SupplementaryGroups=$1 systemd-journal" |
         append web2 "/etc/systemd/system/grapevine-peer.service.d/$1.conf"
-    as_admin web2 "$(example SERVICE.md "Deployments" 3 | sed "s/50-grapevine/50-$1/; s/nginx/$1/; s/reload/restart/")"
+    as_admin web2 "$(example operate/systemd.md "Deployments" 3 | sed "s/50-grapevine/50-$1/; s/nginx/$1/; s/reload/restart/")"
     follow web2 "Deployments" 4
     prints "" property web2 peer AmbientCapabilities
     eventually prints 200 http_status web2 9751/health
@@ -109,11 +109,11 @@ if __name__ == "__main__":
             file.write(pathlib.Path("version").read_text())
     signal.pause()
 PYTHON
-    example DEPLOYMENTS.md "Deploy an application with state" 1 | sed 's/^shared = \[/&"settings.ini", "shop.db", /' |
+    example reference/deployments.md "Deploy an application with state" 1 | sed 's/^shared = \[/&"settings.ini", "shop.db", /' |
         append web2 "$CONFIG"
     install_application shop
 
-    push=$(example DEPLOYMENTS.md "Deploy an application with state" 3)
+    push=$(example reference/deployments.md "Deploy an application with state" 3)
     # The third release makes the peer delete the first.
     for version in 1 2 3; do
         as_admin server "echo $version >shop/version && ${push/--exclude \/uploads/}"
@@ -130,7 +130,7 @@ command_repairs_shared_paths() {
     local write=(on web2 setpriv --reuid shop --regid shop --clear-groups touch /srv/shop/live/uploads/avatars/repaired)
     on web2 chmod -R g-w /srv/shop/.live.shared
     exits_with 1 "${write[@]}"
-    as_admin web2 "$(example UPGRADING.md "From 0.3.0 to 0.4.0" 1)"
+    as_admin web2 "$(example operate/upgrades.md "From 0.3.0 to 0.4.0" 1)"
     "${write[@]}"
 }
 
@@ -145,13 +145,13 @@ http.server.HTTPServer(("127.0.0.1", 8080), http.server.SimpleHTTPRequestHandler
 PYTHON
 }
 
-# The deployment and the recipes of ROLLOUTS.md.
+# The deployment and the recipes of reference/rollouts.md.
 crashing_release_is_reverted() {
     as_admin server "mkdir site && touch site/healthz && python3 -m venv --without-pip site/.venv"
     {
-        example ROLLOUTS.md "Check health and choose canaries" 1 | grep -v '^health'
-        example ROLLOUTS.md "Drain behind a load balancer" 1
-        example ROLLOUTS.md "Show the service's log in a failure" 1
+        example reference/rollouts.md "Check health and choose canaries" 1 | grep -v '^health'
+        example reference/rollouts.md "Drain behind a load balancer" 1
+        example reference/rollouts.md "Show the service's log in a failure" 1
         # With the drain, the revert comes within the 10 seconds of systemd's default start limit.
         echo 'timeout = "5s"'
     } | append web2 "$CONFIG"

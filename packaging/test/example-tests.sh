@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs APPLICATIONS.md under load, behind all balancers of BALANCERS.md. Within a list, each test continues from the previous one.
+# Runs guides/applications.md under load, behind all balancers of guides/balancers.md. Within a list, each test continues from the previous one.
 
 # shellcheck disable=SC2034 # read by run.sh
 {
@@ -64,7 +64,7 @@ boot_app_server() {
 }
 
 # balancer_settings HEADING PORT
-balancer_settings() { example BALANCERS.md "$1" 1 | sed "s/10\.0\.0\.1/&1/g; s/8088/$2/"; }
+balancer_settings() { example guides/balancers.md "$1" 1 | sed "s/10\.0\.0\.1/&1/g; s/8088/$2/"; }
 
 boot_app_fleet() {
     local line number
@@ -92,7 +92,7 @@ begin_fleet_example() {
 
 # definition_is_printed HEADING NUMBER: it also has no shell command, and no table with more than eight keys.
 definition_is_printed() {
-    example APPLICATIONS.md "$1" "$2" >"$WORK/definition"
+    example guides/applications.md "$1" "$2" >"$WORK/definition"
     diff "$WORK/definition" "$RELEASE/example/$APP_DIRECTORY"/fleet/*.toml
     exits_with 1 grep -wE '(ba)?sh' "$WORK/definition"
     awk '/^\[/ { keys = 0 } / = / && ++keys > 8 { exit 1 }' "$WORK/definition"
@@ -103,7 +103,7 @@ in_example() { as_admin "$APP_SERVER" "cd dist/example/$APP_DIRECTORY; $1"; }
 # app_step HEADING NUMBER: runs a block of the guide.
 app_step() {
     local block
-    block=$(example APPLICATIONS.md "$1" "$2") || exit
+    block=$(example guides/applications.md "$1" "$2") || exit
     in_example "$block"
 }
 
@@ -303,12 +303,12 @@ only_nginx_repeats_a_request_and_never_a_post() {
 node_starts_on_a_server_with_a_sandboxed_peer() {
     APP_DIRECTORY=node APP_SERVER=onebox APP_MACHINES=(onebox)
     definition_is_printed "Node on a single machine" 2
-    boot_app_server onebox 10.0.0.113 "$(example APPLICATIONS.md "Node on a single machine" 1)"
+    boot_app_server onebox 10.0.0.113 "$(example guides/applications.md "Node on a single machine" 1)"
     prints grapevine property onebox peer User
     prints strict property onebox peer ProtectSystem
     app_step "Node on a single machine" 3
     app_serves "version 1"
-    example BALANCERS.md "A proxy on a single machine" 1 | append onebox /etc/nginx/conf.d/app.conf
+    example guides/balancers.md "A proxy on a single machine" 1 | append onebox /etc/nginx/conf.d/app.conf
     on onebox systemctl start nginx
 }
 

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Tests of FLEET.md, which continue from TUTORIAL_TESTS and from each other.
+# Tests of guides/fleet-configuration.md, which continue from TUTORIAL_TESTS and from each other.
 
 # shellcheck disable=SC2034 # read by run.sh
 FLEET_TESTS=(
@@ -16,7 +16,7 @@ FLEET_TESTS=(
 DOWNLOADS=https://10.0.0.31:8000/install
 
 # guide HEADING NUMBER: runs a block of the guide on the server.
-guide() { as_admin control "cd dist/example && $(example FLEET.md "$1" "$2" | sed 's/--soak 30s/--soak 2s/')"; }
+guide() { as_admin control "cd dist/example && $(example guides/fleet-configuration.md "$1" "$2" | sed 's/--soak 30s/--soak 2s/')"; }
 
 # fleet_line LABEL: prints the install line with the tutorial's options.
 fleet_line() {
@@ -41,7 +41,7 @@ labels_select_the_machines() {
 
 scoped_token_cannot_publish_the_configuration() {
     local token
-    token=$(as_admin control "$(grep -o 'sudo grapevine token create [^`]*' docs/FLEET.md)")
+    token=$(as_admin control "$(grep -o 'sudo grapevine token create [^`]*' docs/guides/fleet-configuration.md)")
     as_admin control "grapevine push dist/example/shop --dry-run --token $token"
     if as_admin control "grapevine push dist/example/fleet --token $token" 2>"$WORK/refusal"; then die "the push succeeded"; fi
     cat "$WORK/refusal"
@@ -81,12 +81,12 @@ wrong_health_command_aborts_at_one_machine() {
 
 # Copies a service's definition, with the guide's table for the unit as its first deployment.
 with_separate_unit() {
-    TABLE=$(example FLEET.md "Publish a unit separately" 1) awk '/^\[\[peer.service.deploy/ && !seen++ { print ENVIRON["TABLE"] } 1'
+    TABLE=$(example guides/fleet-configuration.md "Publish a unit separately" 1) awk '/^\[\[peer.service.deploy/ && !seen++ { print ENVIRON["TABLE"] } 1'
 }
 
 unit_gets_its_own_name() {
     local name
-    as_admin control "cd dist/example && echo '# separate' >>shop/shop.service && $(grep -o 'grapevine push shop/[^`]*' docs/FLEET.md)"
+    as_admin control "cd dist/example && echo '# separate' >>shop/shop.service && $(grep -o 'grapevine push shop/[^`]*' docs/guides/fleet-configuration.md)"
     with_separate_unit <"$RELEASE/example/fleet/shop.toml" | as_admin control "cat >dist/example/fleet/shop.toml"
     as_admin control "grapevine push dist/example/fleet --wait 3m"
     for name in "${SHOPS[@]}"; do on "$name" grep -x '# separate' /etc/systemd/system/shop.service; done

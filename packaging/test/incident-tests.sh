@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Tests of INCIDENTS.md that need systemd. They continue from TUTORIAL_TESTS, and leave the page "version 1" live.
+# Tests of operate/incidents.md that need systemd. They continue from TUTORIAL_TESTS, and leave the page "version 1" live.
 
 # shellcheck disable=SC2034 # read by run.sh
 INCIDENT_TESTS=(
@@ -37,7 +37,7 @@ hung_fleet_recovers_with_one_command() {
     for name in "${SHOPS[@]}"; do http_status "$name" 8080/hang; done
 
     began=$(date +%s%3N)
-    as_admin control "$(example INCIDENTS.md "The fleet hangs" 1)" | grep '3 of 3 machines done'
+    as_admin control "$(example operate/incidents.md "The fleet hangs" 1)" | grep '3 of 3 machines done'
     for name in 32 33 34; do prints "version 1" on laptop curl --silent --max-time 1 "http://10.0.0.$name:8080/"; done
     report "three hung machines served the good release $(($(date +%s%3N) - began)) ms after the rollback began"
 
@@ -53,13 +53,13 @@ release_is_linked_by_hand_without_a_server() {
 
     on control systemctl stop grapevine-server
     for name in "${SHOPS[@]}"; do
-        as_admin "$name" "$(example INCIDENTS.md "The server is down" 1 && example INCIDENTS.md "The server is down" 2)"
+        as_admin "$name" "$(example operate/incidents.md "The server is down" 1 && example operate/incidents.md "The server is down" 2)"
     done
     eventually all_shops_serve "version 1"
 
     on control systemctl start grapevine-server
-    as_admin control "$(example INCIDENTS.md "The server is down" 3 | sed "s/--to 1/--to $good/")"
-    for name in "${SHOPS[@]}"; do as_admin "$name" "$(example INCIDENTS.md "The server is down" 4)"; done
+    as_admin control "$(example operate/incidents.md "The server is down" 3 | sed "s/--to 1/--to $good/")"
+    for name in "${SHOPS[@]}"; do as_admin "$name" "$(example operate/incidents.md "The server is down" 4)"; done
     as_admin control "grapevine status --service shop --wait"
     all_shops_serve "version 1"
 }

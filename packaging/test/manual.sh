@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the manual's examples: all of TUTORIAL.md, FLEET.md, SERVICE.md, APPLICATIONS.md and BALANCERS.md, and those on other
+# Runs the manual's examples: all of start/tutorial.md, guides/fleet-configuration.md, operate/systemd.md, guides/applications.md and guides/balancers.md, and those on other
 # pages that involve systemd.
 
 # example PAGE HEADING NUMBER: prints a block of a page in docs, and records that it was tested.
@@ -8,11 +8,11 @@ example() {
     manual_block "docs/$1" "$2" "$3"
 }
 
-# follow MACHINE HEADING NUMBER...: runs the numbered blocks of a section of SERVICE.md. INVITATION replaces the placeholder.
+# follow MACHINE HEADING NUMBER...: runs the numbered blocks of a section of operate/systemd.md. INVITATION replaces the placeholder.
 follow() {
     local number block
     for number in "${@:3}"; do
-        block=$(example SERVICE.md "$2" "$number") || exit
+        block=$(example operate/systemd.md "$2" "$number") || exit
         as_admin "$1" "${block//gv1.…/${INVITATION:-}}"
     done
 }
@@ -21,10 +21,10 @@ follow() {
 invitation_in() { grep -o 'gv1\.[^[:space:]]*' <<<"$1"; }
 
 every_example_was_followed() {
-    local required='^docs/(TUTORIAL|FLEET|SERVICE|APPLICATIONS|BALANCERS)\.md#|\t.*(systemctl|journalctl|\[Service\])'
+    local required='^docs/(start/tutorial|operate/systemd|guides/(fleet-configuration|applications|balancers))\.md#|\t.*(systemctl|journalctl|\[Service\])'
     if [ "${PARTS[*]}" != "${ALL_PARTS[*]}" ]; then
         report "skipped, because it needs all parts"
         return
     fi
-    prints "" comm -23 <(manual_lines README.md docs/*.md | grep -P "$required" | cut -f 1 | sort -u) <(sort -u "$WORK/followed")
+    prints "" comm -23 <(manual_lines README.md docs/*/*.md | grep -P "$required" | cut -f 1 | sort -u) <(sort -u "$WORK/followed")
 }

@@ -16,7 +16,7 @@ SHOP_TESTS=(
 TILLS=(till1 till2 till3 till4 till5)
 REQUESTERS=()
 
-drain_recipe() { example ROLLOUTS.md "Drain behind a load balancer" "$1" | sed 's|/srv/site|/srv/shop|'; }
+drain_recipe() { example reference/rollouts.md "Drain behind a load balancer" "$1" | sed 's|/srv/site|/srv/shop|'; }
 
 # with_tills PORT: repeats a balancer's line about its first machine for each of ours.
 with_tills() {
@@ -61,7 +61,7 @@ shop_opens_behind_two_balancers() {
     for number in "${!TILLS[@]}"; do boot_bare "${TILLS[number]}" "10.0.0.$((42 + number))"; done
     for number in 0 1 2 3; do join_till "${TILLS[number]}"; done
 
-    example DEPLOYMENTS.md "Run a service of several names" 1 | sed '/^unit = /a unit-file = "shop.service"' | with_separate_unit |
+    example reference/deployments.md "Run a service of several names" 1 | sed '/^unit = /a unit-file = "shop.service"' | with_separate_unit |
         sed 's|admin/|ci/|' | as_admin office "mkdir fleet && cat >fleet/shop.toml"
     as_admin office "sed '/^DynamicUser/d; s|shop.py|-S & /srv/shop 8080|' example/shop/shop.service >shop.service"
     as_admin office "mkdir shop && cat >shop/shop.py && printf one >shop/page && printf red >shop.env" <server/tests/it/manual/shop/shop.py

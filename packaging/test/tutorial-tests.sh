@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Types every command of TUTORIAL.md, on machines that get nothing else. Each test continues from the previous one.
+# Types every command of start/tutorial.md, on machines that get nothing else. Each test continues from the previous one.
 
 # shellcheck disable=SC2034 # read by run.sh
 TUTORIAL_TESTS=(
@@ -18,7 +18,7 @@ SHOPS=(shop1 shop2 shop3)
 OBSERVERS=()
 
 # step HEADING NUMBER: prints a block of the tutorial, for the server "control".
-step() { example TUTORIAL.md "$1" "$2" | sed 's/10\.0\.0\.1:/10.0.0.31:/'; }
+step() { example start/tutorial.md "$1" "$2" | sed 's/10\.0\.0\.1:/10.0.0.31:/'; }
 
 # enter MACHINE COMMANDS: runs and counts the reader's commands, one per line.
 enter() {
@@ -71,7 +71,7 @@ observe() {
 start_observers() {
     local number
     {
-        example BALANCERS.md HAProxy 1 | grep -v '^ *server '
+        example guides/balancers.md HAProxy 1 | grep -v '^ *server '
         for number in "${!SHOPS[@]}"; do echo "    server ${SHOPS[number]} 10.0.0.$((32 + number)):8080"; done
     } | on laptop tee /etc/haproxy/haproxy.cfg
     on laptop systemctl start haproxy
@@ -153,7 +153,7 @@ tutorial_takes_ten_commands_and_one_per_machine() {
     for name in "${SHOPS[@]}"; do prints 1 grep -cx "$name" "$WORK/entered"; done
     # The page has no other command, and no line with several.
     # shellcheck disable=SC2016 # Markdown's fences
-    sed -n '/^```sh$/,/^```$/ { /^```/!p; }' docs/TUTORIAL.md >"$WORK/commands"
+    sed -n '/^```sh$/,/^```$/ { /^```/!p; }' docs/start/tutorial.md >"$WORK/commands"
     prints 11 grep -c '' "$WORK/commands"
     exits_with 1 grep -E '[;&|]|\$\(' "$WORK/commands"
 }

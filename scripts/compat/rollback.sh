@@ -1,8 +1,8 @@
 # shellcheck shell=bash
-# Upgrades a cluster, uses what the old release lacks, and returns to that release with the steps in UPGRADING.md.
+# Upgrades a cluster, uses what the old release lacks, and returns to that release with the steps in operate/upgrades.md.
 # The peer "first" deploys web/site at srv/live with shared paths, and the peer "second" only exports.
 
-UPGRADING=$PWD/docs/UPGRADING.md
+UPGRADING=$PWD/docs/operate/upgrades.md
 RESTORE_STEPS='To 0.2.0 or 0.1.0'
 
 # follow BINARY PAGE HEADING NUMBER [PEER]: runs a block of the manual with this scenario's directories and server.
@@ -72,7 +72,7 @@ upgrade_and_use_new_features() {
     deliver app.conf first second
     deliver deleted.conf first second
     stop first second bridge server
-    follow "$backup" "${UPGRADING%/*}/BACKUP.md" "Back up a server" 1
+    follow "$backup" "${UPGRADING%/*}/backup.md" "Back up a server" 1
     configure_newest
     start_server "$NEW"
     start_bridge "$NEW"

@@ -11,7 +11,7 @@ use shared::wire::fleet::RolloutState;
 use crate::losses::AdminClient;
 
 const QUEUE: &str = "grapevine.republished";
-/// A user with only the permissions that docs/RABBITMQ.md lists. One `eval` saves a second start of `rabbitmqctl`.
+/// A user with only the permissions that docs/reference/rabbitmq.md lists. One `eval` saves a second start of `rabbitmqctl`.
 const ADD_USER: &str = r#"
     ok = rabbit_auth_backend_internal:add_user(<<"limited">>, <<"secret">>, <<"test">>),
     ok = rabbit_auth_backend_internal:set_permissions(<<"limited">>, <<"/">>,

@@ -1,4 +1,4 @@
-//! Checks that `docs/CLI.md` matches the clap definition. Set `GRAPEVINE_UPDATE_DOCS=1` to regenerate it.
+//! Checks that `docs/reference/commands.md` matches the clap definition. Set `GRAPEVINE_UPDATE_DOCS=1` to regenerate it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use server::args::{Cli, help};
 const REGENERATE: &str = "GRAPEVINE_UPDATE_DOCS=1 make test ARGS=cli_reference";
 
 const INTRODUCTION: &str = "Each argument can also come from an environment variable or a TOML file, as \
-[Configuration](CONFIGURATION.md) describes.\n`--config` itself has no key. That of a positional argument is its name in \
+[Configuration](configuration.md) describes.\n`--config` itself has no key. That of a positional argument is its name in \
 lower case, unless its description gives another.";
 
 fn code(text: &str) -> String {
@@ -106,8 +106,9 @@ fn render(command: &Command, path: &str, described: &mut Described, blocks: &mut
         blocks.push(command_list("Commands", path, &children));
     }
     if path == "grapevine bench" {
-        return blocks
-            .push("[Benchmarks](BENCHMARKS.md) has the methods, and `--help` the subcommands' flags.".to_owned());
+        return blocks.push(
+            "[Benchmarks](../internals/benchmarks.md) has the methods, and `--help` the subcommands' flags.".to_owned(),
+        );
     }
     render_arguments(command, path, described, blocks);
 
@@ -133,10 +134,10 @@ fn cli_reference_is_up_to_date() {
     render(&root, "grapevine", &mut Described::new(), &mut blocks);
     let expected = blocks.join("\n\n") + "\n";
 
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/CLI.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
     if env::var_os("GRAPEVINE_UPDATE_DOCS").is_some_and(|value| value == "1") {
         fs::write(&path, &expected).unwrap();
     }
     let is_current = fs::read_to_string(&path).is_ok_and(|actual| actual == expected);
-    assert!(is_current, "docs/CLI.md is out of date; run `{REGENERATE}`");
+    assert!(is_current, "docs/reference/commands.md is out of date; run `{REGENERATE}`");
 }

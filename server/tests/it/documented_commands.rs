@@ -9,6 +9,8 @@ use clap::error::ErrorKind;
 use server::args::Cli;
 use server::config::{self, ConfigError};
 
+use crate::manual::markdown_files;
+
 const INVITATION: &str =
     "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY";
 /// What an example with `--config` may leave to its file.
@@ -16,7 +18,7 @@ const CONFIG: &str = "[peer]\nport = 0\ndata-dir = 'data'";
 /// The container image sets `GRAPEVINE_DATA_DIR`.
 const IN_CONTAINER: &str = "--data-dir=/var/lib/grapevine";
 /// Its strings that begin with `grapevine` are signature contexts.
-const NOT_A_GUIDE: &str = "PROTOCOL.md";
+const NOT_A_GUIDE: &str = "internals/protocol.md";
 
 /// Returns the arguments of the `grapevine` command in a shell line, with values for placeholders.
 fn arguments(line: &str) -> Option<Vec<String>> {
@@ -90,9 +92,7 @@ mod slow {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let config = tempfile::NamedTempFile::new().unwrap();
         fs::write(&config, CONFIG).unwrap();
-        let guides = fs::read_dir(root.join("docs")).unwrap().map(|entry| entry.unwrap().path());
-        let guides =
-            guides.filter(|path| path.extension().is_some_and(|it| it == "md") && !path.ends_with(NOT_A_GUIDE));
+        let guides = markdown_files(&root.join("docs")).into_iter().filter(|path| !path.ends_with(NOT_A_GUIDE));
         let mut checked = 0;
         let mut invalid = Vec::new();
         for page in guides.chain(["README.md", "CONTRIBUTING.md"].map(|name| root.join(name))) {

@@ -193,14 +193,14 @@ impl Readme {
 #[test]
 fn monitoring_examples_run() {
     let (machine, [ops]) = (Machine::new(), free_ports());
-    let [serve, probes, _tested_with_notifications] = examples("docs/MONITORING.md", &[(9750, ops)]);
+    let [serve, probes, _tested_with_notifications] = examples("docs/operate/monitoring.md", &[(9750, ops)]);
     let _server = machine.start(&format!("{} --port 0 --peer-port 0", serve.trim()), READY);
     assert!(machine.run(&probes).contains("grapevine_ready 1"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn load_balancer_example_survives_a_rolling_restart() {
-    let page = fs::read_to_string(root().join("docs/MULTI-HOST.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operate/failover.md")).unwrap();
     let upstream = page.split_once("```nginx").unwrap().1.split_once("```").unwrap().0;
     let mut hosts = [Fleet::open(0, &[]), Fleet::open(0, &[])];
     let [a, b] = hosts.each_ref().map(|host| host.url.trim_start_matches("http://").to_owned());
@@ -219,13 +219,13 @@ async fn load_balancer_example_survives_a_rolling_restart() {
 
 #[test]
 fn concepts_page_has_no_untested_examples() {
-    let [] = examples("docs/CONCEPTS.md", &[]);
+    let [] = examples("docs/start/uploads.md", &[]);
 }
 
 #[test]
 fn install_commands_are_valid() {
     let machine = Machine::new();
-    let [_tested_with_the_package, blocks @ ..] = examples::<5>("docs/INSTALL.md", &[]);
+    let [_tested_with_the_package, blocks @ ..] = examples::<5>("docs/reference/installation.md", &[]);
     assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
     for block in blocks {
         machine.run(&block);
@@ -237,9 +237,9 @@ async fn publishing_and_deployment_examples_run() {
     require(&["python3"]);
     let machine = Machine::new();
     let [api, local, _origin] = free_ports();
-    let [commands, model] = examples("docs/PUBLISHING.md", &[]);
+    let [commands, model] = examples("docs/reference/publishing.md", &[]);
     let [peer, config, _unit, stateful, push_stateful, _service, once] =
-        examples("docs/DEPLOYMENTS.md", &[(9001, local), (9201, 0)]);
+        examples("docs/reference/deployments.md", &[(9001, local), (9201, 0)]);
     let _server = machine.serve(api, local);
     machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
     assert_eq!(machine.read("copy/index.html"), "one\n");
@@ -283,7 +283,7 @@ async fn publishing_and_deployment_examples_run() {
 #[test]
 fn unit_example_is_a_valid_fleet_configuration() {
     let machine = Machine::new();
-    let [_, _, unit, ..] = examples::<7>("docs/DEPLOYMENTS.md", &[]);
+    let [_, _, unit, ..] = examples::<7>("docs/reference/deployments.md", &[]);
     fs::create_dir(machine.path("fleet")).unwrap();
     fs::write(machine.path("fleet/shop.toml"), unit).unwrap();
     machine.run("ln -s /bin/true target/debug/systemctl && grapevine config check ./fleet");
@@ -294,7 +294,7 @@ async fn rabbitmq_walkthrough_reaches_every_peer() {
     let (machine, rabbit) = (Machine::new(), Rabbit::start().await);
     let [api, origin, first, second, third] = free_ports();
     let ports = [(8000, api), (9000, origin), (9001, first), (9002, second), (9003, third)];
-    let [lab, docker, serve, peers, bridge, upload, legacy] = examples::<7>("docs/RABBITMQ.md", &ports)
+    let [lab, docker, serve, peers, bridge, upload, legacy] = examples::<7>("docs/reference/rabbitmq.md", &ports)
         .map(|block| block.replace("amqp://guest:guest@127.0.0.1:5672/%2f", &rabbit.url()));
     assert!(docker.contains("-p 127.0.0.1:5672:5672"), "the container must publish the port in the AMQP URL");
     machine.run(&lab);
@@ -315,7 +315,7 @@ async fn rabbitmq_walkthrough_reaches_every_peer() {
 #[tokio::test]
 async fn configuration_file_starts_a_server_and_a_peer() {
     let (machine, [api, local, _second, _origin]) = (Machine::new(), free_ports());
-    let [file, commands] = examples("docs/CONFIGURATION.md", &[(8080, api), (9001, local), (9201, 0)]);
+    let [file, commands] = examples("docs/reference/configuration.md", &[(8080, api), (9001, local), (9201, 0)]);
     fs::write(machine.path("grapevine.toml"), file).unwrap();
     let (serve, peer) = commands.split_once('\n').unwrap();
     let server = machine.start(&format!("{serve} --peer-port {local}"), READY);
@@ -328,7 +328,7 @@ async fn configuration_file_starts_a_server_and_a_peer() {
 #[test]
 fn dashboard_examples_run() {
     let (machine, [ui, local, _origin]) = (Machine::new(), free_ports());
-    let [lab, simulate, peer] = examples("docs/DASHBOARD.md", &[(8001, ui), (9001, local), (9201, 0)]);
+    let [lab, simulate, peer] = examples("docs/reference/dashboard.md", &[(8001, ui), (9001, local), (9201, 0)]);
     machine.run(&lab);
     machine.run(&simulate);
     let _server = machine.serve(0, local);
@@ -338,7 +338,7 @@ fn dashboard_examples_run() {
 }
 
 /// Finds Markdown files recursively, skipping hidden directories, build output and the README's export directory.
-fn markdown_files(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn markdown_files(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -401,9 +401,9 @@ async fn troubleshooting_covers_every_condition() {
     let api: serde_json::Value = app.get("alice", "/openapi.json").await.json().await.unwrap();
     let codes = api["components"]["schemas"]["Condition"]["enum"].as_array().unwrap();
     assert!(!codes.is_empty());
-    let page = fs::read_to_string(root().join("docs/TROUBLESHOOTING.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operate/troubleshooting.md")).unwrap();
     for code in codes.iter().map(|code| code.as_str().unwrap()) {
-        assert!(page.contains(&format!("# `{code}`\n")), "TROUBLESHOOTING.md has no section for {code}");
+        assert!(page.contains(&format!("# `{code}`\n")), "operate/troubleshooting.md has no section for {code}");
     }
 }
 
@@ -413,7 +413,7 @@ mod slow {
     #[tokio::test]
     async fn fleet_examples_check_and_forget_a_machine() {
         let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-        let [status, .., list, forget] = examples::<16>("docs/ROLLOUTS.md", &[]);
+        let [status, .., list, forget] = examples::<16>("docs/reference/rollouts.md", &[]);
         let _server = machine.serve(api, local);
         let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
         let peer = machine.start(&peer, "[Status] reporting");
@@ -433,7 +433,7 @@ mod slow {
         let [api] = free_ports();
         let _server = machine.serve(api, 0);
         machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-        for block in examples::<9>("docs/API.md", &[(8000, api)]) {
+        for block in examples::<9>("docs/reference/api.md", &[(8000, api)]) {
             machine.run(&block);
         }
         assert_eq!(machine.read("first.txt"), "first draft\n");

@@ -1,4 +1,4 @@
-//! The server behind a real nginx, configured as in docs/PROXY.md.
+//! The server behind a real nginx, configured as in docs/operate/reverse-proxy.md.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,7 +22,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use crate::support::app::{App, form};
 use crate::support::browser::Browser;
 
-/// The name and the path that docs/PROXY.md uses.
+/// The name and the path that docs/operate/reverse-proxy.md uses.
 const NAME: &str = "grape.example";
 const PATH: &str = "/grapevine";
 /// A shortened `proxy_read_timeout` that still exceeds the gap between heartbeats on a busy machine.
@@ -82,9 +82,9 @@ impl ProxiedServer {
     }
 }
 
-/// Extracts the nginx `map` and `server` blocks from docs/PROXY.md.
+/// Extracts the nginx `map` and `server` blocks from docs/operate/reverse-proxy.md.
 fn documented_config() -> (String, String) {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/PROXY.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/reverse-proxy.md");
     let page = std::fs::read_to_string(page).unwrap();
     let (_, rest) = page.split_once("```nginx\n").unwrap();
     let (block, _) = rest.split_once("```").unwrap();

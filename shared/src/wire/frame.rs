@@ -44,7 +44,7 @@ pub enum FrameError {
     /// Both ends log this message, so it does not say which end is which.
     #[error(
         "peer protocol version {major}.{minor} is incompatible with {MAJOR}.{MINOR}; upgrade the older process (see \
-         docs/UPGRADING.md)"
+         docs/operate/upgrades.md)"
     )]
     Version { major: u16, minor: u16 },
 }

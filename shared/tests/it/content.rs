@@ -1,4 +1,4 @@
-//! Snapshots every content connection message. A changed snapshot is a protocol change; see docs/PROTOCOL.md.
+//! Snapshots every content connection message. A changed snapshot is a protocol change; see docs/internals/protocol.md.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Snapshots every peer protocol message. A changed snapshot is a protocol change; see docs/PROTOCOL.md.
+//! Snapshots every peer protocol message. A changed snapshot is a protocol change; see docs/internals/protocol.md.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -152,9 +152,9 @@ fn peer_messages_match_snapshot() {
     insta::assert_snapshot!(text);
 }
 
-/// Extracts the hex examples from docs/PROTOCOL.md, without their annotations.
+/// Extracts the hex examples from docs/internals/protocol.md, without their annotations.
 fn examples() -> Vec<String> {
-    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/PROTOCOL.md")).unwrap();
+    let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/protocol.md")).unwrap();
     let blocks = text.split("```hex\n").skip(1).map(|rest| rest.split("```").next().unwrap());
     let bytes = |line: &str| line.split("   ").next().unwrap().trim().to_owned();
     blocks.map(|block| block.lines().map(bytes).collect::<Vec<_>>().join(" ")).collect()

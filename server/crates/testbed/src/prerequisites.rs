@@ -13,7 +13,7 @@ pub fn missing(what: &str) -> ! {
     if let Some(record) = env::var_os("TEST_MISSING") {
         fs::write(record, what).unwrap();
     }
-    panic!("this test needs {what}; see \"Run the tests\" in docs/INSTALL.md");
+    panic!("this test needs {what}; see \"Run the tests\" in docs/reference/installation.md");
 }
 
 pub fn require_root() {

@@ -1,4 +1,4 @@
-//! Follows each section of INCIDENTS.md on three machines, and compares what the commands print with the page.
+//! Follows each section of operate/incidents.md on three machines, and compares what the commands print with the page.
 
 use std::fs;
 use std::process::Command;
@@ -29,7 +29,7 @@ esac
 
 /// Returns the blocks of a section.
 fn blocks<const N: usize>(heading: &str) -> [String; N] {
-    let page = fs::read_to_string(root().join("docs/INCIDENTS.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operate/incidents.md")).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let fenced = section.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap().1.to_owned());
     fenced.collect::<Vec<_>>().try_into().expect("every block needs a test")

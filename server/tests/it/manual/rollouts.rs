@@ -33,7 +33,7 @@ mod slow {
         let machine = Machine::new();
         let [api, local, _origin] = free_ports();
         let [_status, promote, config, start, control, undo, bypass, hold, _, _, _, _, _, _, _list, _forget] =
-            examples("docs/ROLLOUTS.md", &[]);
+            examples("docs/reference/rollouts.md", &[]);
         let _server = machine.serve(api, local);
         machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));
         machine.run("mkdir site && echo one >site/page && grapevine push ./site --name web/site");
@@ -73,7 +73,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn nginx_recipe_passes_over_a_machine_whose_service_has_crashed() {
         let [balancer, working, crashed, app, nobody] = free_ports();
-        let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
+        let page = fs::read_to_string(root().join("docs/reference/rollouts.md")).unwrap();
         let recipe = |number| page.split("```nginx\n").nth(number).unwrap().split("```").next().unwrap();
         let machine =
             |port, app| format!("server {{ listen 127.0.0.1:{port}; {} }}", replace_ports(recipe(1), &[(8080, app)]));
@@ -99,9 +99,9 @@ mod slow {
         let [api, local, _origin, app, front, prometheus] = free_ports();
         let ports = [(8080, app), (8081, front), (9090, prometheus)];
         let [_, _, _, _, _, _, _, _, drain, ready, approve, query, logs, migrate, _, _] =
-            examples("docs/ROLLOUTS.md", &ports);
+            examples("docs/reference/rollouts.md", &ports);
         let dir = machine.path("").display().to_string();
-        let page = fs::read_to_string(root().join("docs/ROLLOUTS.md")).unwrap();
+        let page = fs::read_to_string(root().join("docs/reference/rollouts.md")).unwrap();
         let location = page.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
         let location = replace_ports(location, &ports).replace("/srv/site/", &dir);
         let service = format!("server {{ listen 127.0.0.1:{app}; if (-f {dir}sick) {{ return 301 /; }} return 200; }}");

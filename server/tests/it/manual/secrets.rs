@@ -12,7 +12,7 @@ mod slow {
     async fn secret_examples_reach_a_labelled_machine() {
         let machine = Machine::new();
         let [api, local, _origin] = free_ports();
-        let [invite, label, publish, narrow, token] = examples("docs/SECRETS.md", &[]);
+        let [invite, label, publish, narrow, token] = examples("docs/guides/secrets.md", &[]);
         machine.run("grapevine cluster init && mkdir tls && echo one >tls/key");
         let _server = machine.serve(api, local);
         machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api} GRAPEVINE_USER=ci"));

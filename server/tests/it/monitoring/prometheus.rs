@@ -132,7 +132,7 @@ mod slow {
     fn every_alert_passes_its_rule_tests() {
         assert_succeeds(Command::new(program("promtool")).args(["test", "rules"]).arg(packaged("alerts.test.yml")));
         let (rules, tests) = (read("alerts.yml"), read("alerts.test.yml"));
-        let manual = fs::read_to_string(packaged("../../docs/MONITORING.md")).unwrap();
+        let manual = fs::read_to_string(packaged("../../docs/operate/monitoring.md")).unwrap();
         let alerts: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
         assert!(!alerts.is_empty());
         let words: Vec<&str> = tests.split_whitespace().collect();

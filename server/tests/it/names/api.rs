@@ -158,7 +158,7 @@ async fn archive_from_gnu_tar_is_a_directory_with_paged_entries() {
     for name in ["tree/a/b", "tree/a.txt", &format!("tree/{}", "n".repeat(150))] {
         workspace.write(name, "text");
     }
-    let protocol = include_str!("../../../../docs/PROTOCOL.md");
+    let protocol = include_str!("../../../../docs/internals/protocol.md");
     let command = protocol.split('`').find(|code| code.starts_with("tar -c")).unwrap().replace("DIR", "tree");
     let archive = Command::new("sh").args(["-c", &command]).current_dir(workspace.path("")).output().unwrap().stdout;
     let file = published(put(&fleet, "tree", archive)).await.1.file;

@@ -107,7 +107,7 @@ mod slow {
         fleet.server.stop();
         edit_in_place(&largest_pack(fleet.server.dir()), b"damage", 6 * MIB);
 
-        let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/BACKUP.md")).unwrap();
+        let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operate/backup.md")).unwrap();
         let section = page.split("\n## ").find(|section| section.starts_with("Repair content from a backup")).unwrap();
         let blocks = section.split("```").skip(1).step_by(2).map(|block| block.trim_start_matches("sh"));
         let binaries = Path::new(env!("CARGO_BIN_EXE_grapevine")).parent().unwrap();

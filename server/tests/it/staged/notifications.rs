@@ -127,7 +127,7 @@ async fn admin_sends_a_test_message() {
     let [user, admin] = [("ann", UserRole::User), ("ops", UserRole::Admin)]
         .map(|(name, role)| add_user_with_token(fleet.server.dir(), name, role));
     let send = async |token: &str| {
-        let script = include_str!("../../../../docs/MONITORING.md")
+        let script = include_str!("../../../../docs/operate/monitoring.md")
             .lines()
             .find(|it| it.contains("/notifications/test"))
             .unwrap();

@@ -10,7 +10,7 @@ use shared::wire::condition::TROUBLESHOOTING_PATH;
 
 use crate::headers::csp;
 
-const MARKDOWN: &str = include_str!("../../../../../docs/TROUBLESHOOTING.md");
+const MARKDOWN: &str = include_str!("../../../../../docs/operate/troubleshooting.md");
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -66,13 +66,19 @@ mod tests {
         for (code, severity) in ConditionCode::all().map(|condition| (condition.code(), condition.severity().code())) {
             let start =
                 format!("<h3 id=\"{code}\"><code>{code}</code></h3>\n<ul>\n<li><strong>Severity:</strong> {severity}<");
-            assert!(PAGE.contains(&start), "TROUBLESHOOTING.md needs a section for {code} with severity {severity}");
+            assert!(
+                PAGE.contains(&start),
+                "operate/troubleshooting.md needs a section for {code} with severity {severity}"
+            );
         }
     }
 
     #[test]
     fn links_to_other_pages_become_text() {
-        let page = render("[here](#a) and [there](BACKUP.md#b)");
-        assert!(page.ends_with("<p><a href=\"#a\">here</a> and there (see BACKUP.md#b in the manual)</p>\n"), "{page}");
+        let page = render("[here](#a) and [there](operate/backup.md#b)");
+        assert!(
+            page.ends_with("<p><a href=\"#a\">here</a> and there (see operate/backup.md#b in the manual)</p>\n"),
+            "{page}"
+        );
     }
 }

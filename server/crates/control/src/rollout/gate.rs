@@ -1,4 +1,4 @@
-//! The one allocator of slots, for trials and turns alike. `docs/GATE.md` has its rules.
+//! The one allocator of slots, for trials and turns alike. `docs/internals/gate.md` has its rules.
 //!
 //! Any host may step it, in one transaction, with reports of any age. `slots` follows what the machines hold, `pool`
 //! counts that against the limits, and `spread` finds how a change has fared so far.

@@ -2,7 +2,7 @@
 //!
 //! Each round observes the machine, passes the `facts` to the `planner`, takes the step that it returns, and reports.
 //! The loop is an `async fn` that awaits only its hosts, so it needs no runtime, and dropping it is a crash. A sequence has
-//! one definition. With another one, a new sequence continues from the saved state. `docs/GATE.md` explains the design.
+//! one definition. With another one, a new sequence continues from the saved state. `docs/internals/gate.md` explains the design.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
