@@ -53,7 +53,7 @@ check_format() {
         cargo fmt --manifest-path shared/fuzz/Cargo.toml --check
 }
 
-check_workflows() { actionlint .github/workflows/*.yml && manual_block docs/guides/fleet-configuration.md "Push from GitHub Actions" 1 | actionlint -; }
+check_workflows() { actionlint .github/workflows/*.yml && manual_block docs/guides/ci.md "Push from GitHub Actions" 1 | actionlint -; }
 
 stage "rustfmt" check_format
 stage "shellcheck" shellcheck --external-sources "${scripts[@]}"

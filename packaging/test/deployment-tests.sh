@@ -34,12 +34,12 @@ drop_in_allows_a_deployment() {
     eventually prints 2 on web1 sh -c 'find /etc/nginx/.live.releases -name site.conf | wc -l'
 }
 
-# web1 has the deployment from operate/systemd.md, and web3 gets the one from reference/deployments.md.
+# web1 has the deployment from operate/systemd.md, and web3 gets the one from guides/deploy-files.md.
 nginx_check_rejects_a_broken_release() {
     local name load
     start_nginx web3
     on web1 cat /usr/local/bin/check-nginx | on web3 install /dev/stdin /usr/local/bin/check-nginx
-    example reference/deployments.md "Deployments" 2 | sed -n '/^\[\[peer.deploy/,$p' | append web3 "$CONFIG"
+    example guides/deploy-files.md "Check and reload" 1 | append web3 "$CONFIG"
     follow web3 "Deployments" 2 3 4
     eventually prints 204 http_status web3 8080/
 
@@ -79,12 +79,21 @@ large_file_is_stored_once() {
     eventually prints 1 on web1 sh -c 'find /etc/nginx -size +31M -printf "%i\n" | sort -u | wc -l'
 }
 
-# install_application NAME: sets up web2 as the manual says for "shop". The peer gets no capabilities.
+# install_application NAME: sets up a unit on web2 that a `reload` command restarts. The peer gets no capabilities.
 install_application() {
     on web2 useradd --system "$1"
     on web2 install -d -o grapevine "/srv/$1"
-    example reference/deployments.md "Deploy an application with state" 2 | sed "s/shop/$1/g" |
-        append web2 "/etc/systemd/system/$1.service"
+    append web2 "/etc/systemd/system/$1.service" <<UNIT
+[Unit]
+StartLimitIntervalSec=0
+
+[Service]
+Restart=on-failure
+RestartSec=5
+User=$1
+WorkingDirectory=/srv/$1/live
+ExecStart=/srv/$1/live/.venv/bin/python -m $1
+UNIT
     on web2 mkdir -p /etc/systemd/system/grapevine-peer.service.d
     printf '%s\n' '[Service]' "ReadWritePaths=/srv/$1" "SupplementaryGroups=$1 systemd-journal" |
         append web2 "/etc/systemd/system/grapevine-peer.service.d/$1.conf"
@@ -96,7 +105,7 @@ install_application() {
 
 # The release supplies the directory "uploads" and the file "settings.ini", and lacks "data" and "shop.db".
 service_writes_to_shared_paths() {
-    local push version path written=(uploads/new uploads/avatars/{default,new} data/new settings.ini shop.db)
+    local push="grapevine push ./shop --wait" version path written=(uploads/new uploads/avatars/{default,new} data/new settings.ini shop.db)
     as_admin server "mkdir -p shop/uploads/avatars
         touch shop/uploads/avatars/default shop/settings.ini
         python3 -m venv --without-pip shop/.venv"
@@ -109,20 +118,21 @@ if __name__ == "__main__":
             file.write(pathlib.Path("version").read_text())
     signal.pause()
 PYTHON
-    example reference/deployments.md "Deploy an application with state" 1 | sed 's/^shared = \[/&"settings.ini", "shop.db", /' |
-        append web2 "$CONFIG"
+    {
+        printf '%s\n' '[[peer.deploy]]' 'name = "ci/shop"' 'path = "/srv/shop/live"' 'reload = ["systemctl", "restart", "shop"]'
+        example guides/define-a-service.md "Keep data across releases" 1 | sed 's/^shared = \[/&"settings.ini", "shop.db", /'
+    } | append web2 "$CONFIG"
     install_application shop
 
-    push=$(example reference/deployments.md "Deploy an application with state" 3)
     # The third release makes the peer delete the first.
     for version in 1 2 3; do
-        as_admin server "echo $version >shop/version && ${push/--exclude \/uploads/}"
+        as_admin server "echo $version >shop/version && $push"
         for path in "${written[@]}"; do eventually prints "$(seq "$version")" on web2 cat "/srv/shop/live/$path"; done
     done
     prints shop on web2 stat -c %U /srv/shop/.live.shared/data/new
     prints "" on web2 find /srv/shop/.live.shared -mindepth 1 '(' ! -group shop -o -perm -o=w ')'
     eventually prints 2 on web2 sh -c 'find /srv/shop/.live.releases -name shop.py | wc -l'
-    as_admin server "$push"
+    as_admin server "$push --exclude /uploads"
 }
 
 # Under the packaged unit, release 0.3.0 set the group of shared directories but not their mode.
@@ -145,16 +155,20 @@ http.server.HTTPServer(("127.0.0.1", 8080), http.server.SimpleHTTPRequestHandler
 PYTHON
 }
 
-# The deployment and the recipes of reference/rollouts.md.
+# A deployment without `unit`, whose own `health` reads the journal.
 crashing_release_is_reverted() {
     as_admin server "mkdir site && touch site/healthz && python3 -m venv --without-pip site/.venv"
-    {
-        example reference/rollouts.md "Check health and choose canaries" 1 | grep -v '^health'
-        example reference/rollouts.md "Drain behind a load balancer" 1
-        example reference/rollouts.md "Show the service's log in a failure" 1
-        # With the drain, the revert comes within the 10 seconds of systemd's default start limit.
-        echo 'timeout = "5s"'
-    } | append web2 "$CONFIG"
+    # With the drain, the revert comes within the 10 seconds of systemd's default start limit.
+    append web2 "$CONFIG" <<'TOML'
+[[peer.deploy]]
+name = "ci/web/site"
+path = "/srv/site/live"
+reload = ["systemctl", "restart", "site"]
+drain = ["sh", "-c", "touch /srv/site/drained && sleep 2"]
+undrain = ["sh", "-c", "rm -f /srv/site/drained && sleep 1"]
+health = ["sh", "-c", "curl -fsS http://127.0.0.1:8080/healthz || { journalctl -u site -n 10 -o cat; exit 1; }"]
+timeout = "5s"
+TOML
     install_application site
     # Python has its own module "site".
     on web2 sed -i 's/-m site$/-m site_app/' /etc/systemd/system/site.service

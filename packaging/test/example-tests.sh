@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs guides/applications.md under load, behind all balancers of guides/balancers.md. Within a list, each test continues from the previous one.
+# Runs the guides to Django, Caddy, a static site and Node under load, behind all balancers of guides/balancers.md. Within a list, each test continues from the previous one.
 
 # shellcheck disable=SC2034 # read by run.sh
 {
@@ -29,7 +29,8 @@ MINIMUM_REQUESTS=5000
 # nginx, HAProxy and Caddy.
 BALANCERS=(10.0.0.110:8088 10.0.0.110:8089 10.0.0.110:8090)
 
-# The current example: its directory, the machine on which the reader types, and the machines that run it.
+# The current example: its guide and directory, the machine on which the reader types, and the machines that run it.
+APP_GUIDE=
 APP_DIRECTORY=
 APP_SERVER=
 APP_MACHINES=()
@@ -83,16 +84,16 @@ boot_app_fleet() {
     on hub systemd-run --unit caddy --service-type notify --uid admin caddy run --config /etc/Caddyfile
 }
 
-# begin_fleet_example DIRECTORY HEADING: the first example boots the fleet.
+# begin_fleet_example GUIDE DIRECTORY: the first example boots the fleet.
 begin_fleet_example() {
-    APP_DIRECTORY=$1 APP_SERVER=hub APP_MACHINES=(app1 app2)
-    definition_is_printed "$2" 1
+    APP_GUIDE=$1 APP_DIRECTORY=$2 APP_SERVER=hub APP_MACHINES=(app1 app2)
+    definition_is_printed
     [ -n "${MACHINES[hub]:-}" ] || boot_app_fleet
 }
 
-# definition_is_printed HEADING NUMBER: it also has no shell command, and no table with more than eight keys.
+# The definition also has no shell command, and no table with more than eight keys.
 definition_is_printed() {
-    example guides/applications.md "$1" "$2" >"$WORK/definition"
+    example "$APP_GUIDE" "Define the service" 1 >"$WORK/definition"
     diff "$WORK/definition" "$RELEASE/example/$APP_DIRECTORY"/fleet/*.toml
     exits_with 1 grep -wE '(ba)?sh' "$WORK/definition"
     awk '/^\[/ { keys = 0 } / = / && ++keys > 8 { exit 1 }' "$WORK/definition"
@@ -103,8 +104,14 @@ in_example() { as_admin "$APP_SERVER" "cd dist/example/$APP_DIRECTORY; $1"; }
 # app_step HEADING NUMBER: runs a block of the guide.
 app_step() {
     local block
-    block=$(example guides/applications.md "$1" "$2") || exit
+    block=$(example "$APP_GUIDE" "$1" "$2") || exit
     in_example "$block"
+}
+
+# app_step_prints HEADING NUMBER: runs a block, and compares its output with the next one.
+app_step_prints() {
+    app_step "$1" "$2" | tee "$WORK/report"
+    shows "$APP_GUIDE" "$1" $(($2 + 1)) "$WORK/report"
 }
 
 on_app_machines() {
@@ -118,11 +125,11 @@ app_journal() { on_app_machines sh -c "journalctl --sync && journalctl --output 
 
 app_starts() { app_journal "$1" | grep -c '^Started '; }
 
-# crashes_on_one_machine HEADING NUMBER ERROR: the push shows the application's own error.
+# crashes_on_one_machine HEADING NUMBER: the push shows the application's own error, as the next block does.
 crashes_on_one_machine() {
     exits_with 1 app_step "$1" "$2" | tee "$WORK/report"
     prints 1 grep -cP ': stage \d+ of \d+: [\w-]+ failed: ' "$WORK/report"
-    grep -F "$3" "$WORK/report"
+    shows "$APP_GUIDE" "$1" $(($2 + 1)) "$WORK/report"
     app_serves "version 2"
 }
 
@@ -138,7 +145,7 @@ rolls_back_and_restarts() {
 # remove_example UNIT...
 remove_example() {
     local unit
-    app_step "Remove an example" 1
+    in_example "$(example guides/define-a-service.md "Remove a service" 1)"
     for unit in "$@"; do on_app_machines sh -c "! systemctl is-active $unit"; done
     prints "" on_app_machines nft list tables
 }
@@ -187,13 +194,13 @@ create_orders_database() {
 }
 
 django_starts_with_a_secret_and_valid_bytecode() {
-    begin_fleet_example django "Django under gunicorn"
+    begin_fleet_example guides/django.md django
     create_orders_database
     cp -R "$SOFTWARE/wheels" "$WORK/hub/srv/wheels"
     as_admin hub "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels"
     app_step "Publish the secret" 1
     app_step "Ship a virtualenv and its bytecode" 1
-    app_step "Ship a virtualenv and its bytecode" 2
+    app_step_prints "Ship a virtualenv and its bytecode" 2
     app_serves "version 1"
     # Without the right Host.
     prints 400 http_status app1 8080/
@@ -207,10 +214,10 @@ django_starts_with_a_secret_and_valid_bytecode() {
 django_migrates_and_loses_no_request() {
     start_app_load --post /orders --slow /report "${BALANCERS[@]}"
     app_step "Release a migration" 1
-    app_step "Ship a virtualenv and its bytecode" 2
+    app_step_prints "Ship a virtualenv and its bytecode" 2
     app_serves "version 2"
-    crashes_on_one_machine "Release a migration" 2 "No module named 'missing'"
-    rolls_back_and_restarts "Release a migration" 3 orders-worker
+    crashes_on_one_machine "Release a migration" 2
+    rolls_back_and_restarts "Release a migration" 4 orders-worker
     end_app_load "$MINIMUM_REQUESTS" app_journal orders
 }
 
@@ -224,8 +231,8 @@ django_has_stored_and_shipped_each_order_once() {
 }
 
 caddy_starts_and_rejects_a_typo_without_a_restart() {
-    begin_fleet_example caddy "Caddy with its Caddyfile"
-    app_step "Caddy with its Caddyfile" 2
+    begin_fleet_example guides/caddy.md caddy
+    app_step "Define the service" 2
     app_serves "version 1"
     in_example "cp -R edge typo && sed -i s/respond/repsond/ typo/Caddyfile"
     exits_with 1 in_example "grapevine push typo --name edge --wait" | tee "$WORK/report"
@@ -235,17 +242,17 @@ caddy_starts_and_rejects_a_typo_without_a_restart() {
 
 caddy_loses_no_request() {
     start_app_load --post /echo "${BALANCERS[@]}"
-    app_step "Caddy with its Caddyfile" 3
+    app_step_prints "Release, fail and roll back" 1
     app_serves "version 2"
-    crashes_on_one_machine "Caddy with its Caddyfile" 4 "bind: permission denied"
-    rolls_back_and_restarts "Caddy with its Caddyfile" 5 edge
+    crashes_on_one_machine "Release, fail and roll back" 3
+    rolls_back_and_restarts "Release, fail and roll back" 5 edge
     end_app_load "$MINIMUM_REQUESTS" app_journal edge
     remove_example edge
 }
 
 site_starts() {
-    begin_fleet_example static "A static site"
-    app_step "A static site" 2
+    begin_fleet_example guides/static-site.md static
+    app_step "Define the service" 2
     app_serves "version 1"
 }
 
@@ -254,11 +261,11 @@ site_page_time() { on app1 stat -c %Y /srv/site/live/public/index.html; }
 site_loses_no_request_and_no_script() {
     local cached
     start_app_load --post /beacon --slow /downloads/numbers.txt "${BALANCERS[@]}"
-    app_step "Keep fingerprinted assets" 1
+    app_step_prints "Keep fingerprinted assets" 1
     app_serves "version 2"
-    crashes_on_one_machine "Undo a release of the site" 1 'unknown directive "lisen"'
+    crashes_on_one_machine "Undo a release of the site" 1
     cached=$(site_page_time)
-    rolls_back_and_restarts "Undo a release of the site" 2 site
+    rolls_back_and_restarts "Undo a release of the site" 3 site
     [ "$(site_page_time)" -gt "$cached" ]
     end_app_load "$MINIMUM_REQUESTS" on_app_machines cat /var/log/site/access.log
     on app1 grep -o '/assets/app-[0-9a-f]*' /var/log/site/access.log | sort -u | prints 2 wc -l
@@ -301,12 +308,12 @@ only_nginx_repeats_a_request_and_never_a_post() {
 }
 
 node_starts_on_a_server_with_a_sandboxed_peer() {
-    APP_DIRECTORY=node APP_SERVER=onebox APP_MACHINES=(onebox)
-    definition_is_printed "Node on a single machine" 2
-    boot_app_server onebox 10.0.0.113 "$(example guides/applications.md "Node on a single machine" 1)"
+    APP_GUIDE=guides/node.md APP_DIRECTORY=node APP_SERVER=onebox APP_MACHINES=(onebox)
+    definition_is_printed
+    boot_app_server onebox 10.0.0.113 "$(example "$APP_GUIDE" Install 1)"
     prints grapevine property onebox peer User
     prints strict property onebox peer ProtectSystem
-    app_step "Node on a single machine" 3
+    app_step "Define the service" 2
     app_serves "version 1"
     example guides/balancers.md "A proxy on a single machine" 1 | append onebox /etc/nginx/conf.d/app.conf
     on onebox systemctl start nginx
@@ -314,10 +321,10 @@ node_starts_on_a_server_with_a_sandboxed_peer() {
 
 node_loses_no_request_on_a_single_machine() {
     start_app_load --post / --slow /report 10.0.0.113:{8080,8088}
-    app_step "Node on a single machine" 4
+    app_step_prints "Release, fail and roll back" 1
     app_serves "version 2"
-    crashes_on_one_machine "Node on a single machine" 5 "Cannot find module 'missing'"
-    rolls_back_and_restarts "Node on a single machine" 6 hello
+    crashes_on_one_machine "Release, fail and roll back" 3
+    rolls_back_and_restarts "Release, fail and roll back" 5 hello
     end_app_load "$MINIMUM_REQUESTS" app_journal hello
     remove_example hello
     on onebox systemctl stop grapevine-peer grapevine-server nginx

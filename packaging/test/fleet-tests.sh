@@ -41,7 +41,7 @@ labels_select_the_machines() {
 
 scoped_token_cannot_publish_the_configuration() {
     local token
-    token=$(as_admin control "$(grep -o 'sudo grapevine token create [^`]*' docs/guides/fleet-configuration.md)")
+    token=$(as_admin control "$(example guides/ci.md "Create a limited token" 1)")
     as_admin control "grapevine push dist/example/shop --dry-run --token $token"
     if as_admin control "grapevine push dist/example/fleet --token $token" 2>"$WORK/refusal"; then die "the push succeeded"; fi
     cat "$WORK/refusal"
@@ -76,6 +76,7 @@ wrong_health_command_aborts_at_one_machine() {
     prints 1 grep -cP ': shop[123] failed: health: admin/shop has become unhealthy' "$WORK/report"
     prints 200 sort -u "$WORK/statuses"
     report "$(grep -c . "$WORK/statuses") requests during the aborted change, of which none failed"
+    shows guides/fleet-configuration.md "Change it in stages" 2 "$WORK/report"
     [ "$started" = "$(shop_invocations)" ]
 }
 

@@ -285,7 +285,7 @@ installed_server_switches_to_https() {
 
 ci_job_checks_its_download() {
     local step variables
-    step=$(example guides/fleet-configuration.md "Push from GitHub Actions" 1 | sed -n '/run: |/,/working-directory/ s/^          //p')
+    step=$(example guides/ci.md "Push from GitHub Actions" 1 | sed -n '/run: |/,/working-directory/ s/^          //p')
     variables="GRAPEVINE_URL=https://10.0.0.21:8000 SERVER_CA='$(on main cat "$CA_FILE")'"
     as_admin fresh1 "mkdir job && cd job && $variables bash -ec '$step' && bin/grapevine --version"
 }

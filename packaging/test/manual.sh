@@ -1,6 +1,5 @@
 # shellcheck shell=bash
-# Runs the manual's examples: all of start/tutorial.md, guides/fleet-configuration.md, operate/systemd.md, guides/applications.md and guides/balancers.md, and those on other
-# pages that involve systemd.
+# Runs the manual's examples that need installed machines: all of some pages, and those on other pages that involve systemd.
 
 # example PAGE HEADING NUMBER: prints a block of a page in docs, and records that it was tested.
 example() {
@@ -17,11 +16,21 @@ follow() {
     done
 }
 
+# shows PAGE HEADING NUMBER FILE: FILE has each line of that block of output. An ellipsis stands for any text.
+shows() {
+    local block line
+    block=$(example "$1" "$2" "$3") || exit
+    while read -r line; do
+        # The order of the machines varies.
+        grep -qxP "\Q$(sed -E 's/…/\\E.*\\Q/g; s/shop[0-9]/shop\\E\\d\\Q/' <<<"$line")\E" "$4" || die "$1 shows '$line', which was not printed"
+    done <<<"$block"
+}
+
 # Prints the invitation in the output of `cluster invite`.
 invitation_in() { grep -o 'gv1\.[^[:space:]]*' <<<"$1"; }
 
 every_example_was_followed() {
-    local required='^docs/(start/tutorial|operate/systemd|guides/(fleet-configuration|applications|balancers))\.md#|\t.*(systemctl|journalctl|\[Service\])'
+    local required='^docs/(start/tutorial|operate/systemd|guides/(fleet-configuration|balancers|node|django|caddy|static-site))\.md#|\t.*(systemctl|journalctl|\[Service\])'
     if [ "${PARTS[*]}" != "${ALL_PARTS[*]}" ]; then
         report "skipped, because it needs all parts"
         return

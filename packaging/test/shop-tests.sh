@@ -16,7 +16,7 @@ SHOP_TESTS=(
 TILLS=(till1 till2 till3 till4 till5)
 REQUESTERS=()
 
-drain_recipe() { example reference/rollouts.md "Drain behind a load balancer" "$1" | sed 's|/srv/site|/srv/shop|'; }
+drain_recipe() { example guides/drain-commands.md "$1" "$2"; }
 
 # with_tills PORT: repeats a balancer's line about its first machine for each of ours.
 with_tills() {
@@ -28,7 +28,7 @@ with_tills() {
 
 # start_proxy MACHINE: adds the machine to both balancers.
 start_proxy() {
-    echo "server { listen 8081; $(drain_recipe 3) } server { listen 8082; $(drain_recipe 5) }" | append "$1" /etc/nginx/conf.d/shop.conf
+    echo "server { listen 8081; $(drain_recipe "Behind nginx" 1) } server { listen 8082; $(drain_recipe "Behind HAProxy" 1) }" | append "$1" /etc/nginx/conf.d/shop.conf
     on "$1" systemctl start nginx
 }
 
@@ -61,7 +61,7 @@ shop_opens_behind_two_balancers() {
     for number in "${!TILLS[@]}"; do boot_bare "${TILLS[number]}" "10.0.0.$((42 + number))"; done
     for number in 0 1 2 3; do join_till "${TILLS[number]}"; done
 
-    example reference/deployments.md "Run a service of several names" 1 | sed '/^unit = /a unit-file = "shop.service"' | with_separate_unit |
+    drain_recipe "Drain with commands" 1 | sed '/^unit = /a unit-file = "shop.service"' | with_separate_unit |
         sed 's|admin/|ci/|' | as_admin office "mkdir fleet && cat >fleet/shop.toml"
     as_admin office "sed '/^DynamicUser/d; s|shop.py|-S & /srv/shop 8080|' example/shop/shop.service >shop.service"
     as_admin office "mkdir shop && cat >shop/shop.py && printf one >shop/page && printf red >shop.env" <server/tests/it/manual/shop/shop.py
@@ -70,8 +70,8 @@ shop_opens_behind_two_balancers() {
     as_admin office "grapevine machines" | grep -P '^ci/shop\.service .* shop\.toml +till1, till2, till3'
 
     for number in 0 1 2 3; do start_proxy "${TILLS[number]}"; done
-    drain_recipe 4 | with_tills 8081 | append office /etc/nginx/conf.d/shop.conf
-    drain_recipe 6 | with_tills 8082 | sed s/8088/8089/ | on office tee /etc/haproxy/haproxy.cfg
+    drain_recipe "Behind nginx" 2 | with_tills 8081 | append office /etc/nginx/conf.d/shop.conf
+    drain_recipe "Behind HAProxy" 2 | with_tills 8082 | sed s/8088/8089/ | on office tee /etc/haproxy/haproxy.cfg
     on office systemctl start nginx haproxy
     eventually on office journalctl --unit haproxy --grep 'web-5 is DOWN'
     for port in 8088 8089; do

@@ -21,12 +21,14 @@ readme_example_runs_without_a_c_library() {
     local root=$WORK/bare example
     add_host bare 10.0.0.26
     extract_binary "$(uname -m)" "$root/grapevine"
-    cp -r README.md docs "$root"
     bare_grapevine serve >"$WORK/bare.log" 2>&1 &
     eventually prints 200 http_status bare 8000/ready
     prints 200 http_status bare 8000/ui/
-    example=$(manual_block README.md "Quick start" 2 && echo "$(manual_block README.md "Quick start" 3) --once")
-    in_bare bash -ec "${example//target\/debug\/grapevine/chroot $root /grapevine}"
+    prints 200 http_status bare 8000/manual/
+    manual_block README.md "The system underneath" 1 | in_bare bash -e
+    # The README's last peer, without the two before it.
+    example=$(manual_block README.md "The system underneath" 2 | tail -n 1 | sed s/9202/9001/)
+    in_bare bash -ec "chroot $root /$example --once"
     cmp README.md "$root/machine-files/alice/README.md"
 }
 

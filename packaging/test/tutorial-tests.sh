@@ -90,7 +90,8 @@ shop_log() { on "$1" journalctl --unit shop --output cat | { grep -e "$2" || tru
 tutorial_rolls_out_a_service() {
     local commands
     step "3. Push the service definition" 1 | diff - "$RELEASE/example/fleet/shop.toml"
-    enter control "$(step "3. Push the service definition" 2)" | grep 'fleet v1: 3 of 3 machines done'
+    enter control "$(step "3. Push the service definition" 2)" | grep -Fx "$(step "3. Push the service definition" 3)"
+    example guides/define-a-service.md "Write the unit" 1 | diff - "$RELEASE/example/shop/shop.service"
     commands=$(step "4. Push the application" 1)
     enter control "$(sed -n 1p <<<"$commands")" | grep 'shop v1: 3 of 3 machines done'
     all_shops_serve "version 1"

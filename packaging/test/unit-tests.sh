@@ -154,7 +154,7 @@ refused_options_install_nothing() {
 
 one_option_adds_a_peer_to_the_server() {
     local line
-    line=$(on_solo "$(example reference/installation.md "Install on one machine" 1)" | client_line)
+    line=$(on_solo "$(example start/install.md "Install on one machine" 1)" | client_line)
     on_solo "$line"
     on_solo "grapevine machines --label role=web" | grep -P '^solo-peer\s.*\bonline\b'
     on solo grapevine cluster label solo-peer env=prod
@@ -170,7 +170,7 @@ repeated_with_peer_changes_nothing() {
     local before members
     before=$(solo_state)
     members=$(on solo grapevine cluster members | wc -l)
-    on_solo "$(example reference/installation.md "Install on one machine" 1)"
+    on_solo "$(example start/install.md "Install on one machine" 1)"
     on_solo "$SOLO_INSTALL --server --with-peer --label tier=front"
     on_solo "$SOLO_INSTALL"
     prints "$before" solo_state

@@ -129,7 +129,7 @@ pub(super) async fn prepare(api: &Router, store: &Store, supervisor: &Supervisor
     Ok(())
 }
 
-/// Says how to use the server at `url` from another terminal, and how to start afresh.
+/// Says where the manual is, how to use the server at `url` from another terminal, and how to start afresh.
 pub(super) fn advice(supervisor: &Supervisor, url: &str, data_dir: &Path) -> Vec<String> {
     let mut variables = Vec::new();
     if let Some(dir) = dir_missing_from_path() {
@@ -139,7 +139,7 @@ pub(super) fn advice(supervisor: &Supervisor, url: &str, data_dir: &Path) -> Vec
         variables.push(format!("GRAPEVINE_URL={}", quote(url)));
     }
 
-    let mut lines = Vec::new();
+    let mut lines = vec![format!("to learn what to try: open {url}/manual/start/demo")];
     if !variables.is_empty() {
         lines.push(format!("to use grapevine in another terminal: export {}", variables.join(" ")));
     }

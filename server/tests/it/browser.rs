@@ -11,6 +11,7 @@ mod guards;
 mod lessons;
 mod live;
 mod machines;
+mod manual;
 mod map;
 mod optimised;
 mod outage;

@@ -9,7 +9,7 @@ use clap::error::ErrorKind;
 use server::args::Cli;
 use server::config::{self, ConfigError};
 
-use crate::manual::markdown_files;
+use crate::manual::pages::markdown_files;
 
 const INVITATION: &str =
     "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY";

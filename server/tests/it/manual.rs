@@ -1,10 +1,9 @@
-//! Runs the examples in the README and the user guides, and checks the links in all Markdown files.
+//! Runs the examples in the README and the manual, and compares their output with the page.
 //!
 //! Examples run as written, except for addresses and ports. Each test destructures all of a page's blocks, so a new
 //! block fails the test until it is covered. `make` is a dry run, `cargo` only parses its arguments, and the suite's
 //! own RabbitMQ replaces the Docker container.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -22,11 +21,16 @@ use grapevine_testbed::wait::eventually;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
+use self::guide::{Step, steps};
 use crate::support::app::App;
 
+mod guide;
 mod incidents;
+mod operator;
+pub(crate) mod pages;
 mod rollouts;
 mod secrets;
+mod services;
 mod shop;
 
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
@@ -49,15 +53,7 @@ fn loopback(port: u16) -> SocketAddr {
 
 /// Returns all `sh` and `toml` blocks of `page`, with loopback addresses and each `(documented, actual)` port replaced.
 fn examples<const N: usize>(page: &str, ports: &[(u16, u16)]) -> [String; N] {
-    let text = fs::read_to_string(root().join(page)).unwrap();
-    let text = text.replace("10.0.0.1", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
-    let fenced = text.split("```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap());
-    let blocks: Vec<String> = fenced
-        .filter(|(language, _)| ["sh", "toml"].contains(language))
-        .map(|(_, block)| replace_ports(block, ports))
-        .collect();
-    assert_eq!(blocks.len(), N, "every example in {page} needs a test");
-    blocks.try_into().unwrap()
+    steps(page, ports).map(|step| step.script)
 }
 
 /// Replaces whole numbers only, because an actual port such as 29001 can contain a documented one.
@@ -110,6 +106,15 @@ impl Machine {
         stdout
     }
 
+    /// Runs a guide's step, and asserts its exit status and that it prints what the page says.
+    #[track_caller]
+    fn follow(&self, step: &Step, status: i32) {
+        let output = self.bash().arg(format!("exec 2>&1{PRELUDE}{}", step.script)).output().unwrap();
+        let printed = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(status), "{}{printed}", step.script);
+        step.assert_printed(&printed);
+    }
+
     /// Starts a long-running command and waits until it logs `ready`.
     fn start(&self, command: &str, ready: &str) -> Process {
         let process = Process::start_via(self.bash(), &[&format!("exec {command}")]);
@@ -119,6 +124,27 @@ impl Machine {
 
     fn serve(&self, port: u16, peer_port: u16) -> Process {
         self.start(&format!("grapevine serve --peers 1 --port {port} --peer-port {peer_port}"), READY)
+    }
+
+    /// Starts the server that `make run` in `block` would, in a checkout.
+    fn make_run(&self, block: &str, api: u16, local: u16) -> Process {
+        let recipe = self.run(block);
+        let flags = recipe.lines().find_map(|line| line.strip_prefix("\"target/debug/grapevine\" serve ")).unwrap();
+        self.run(&format!(r#"cp -r "$ROOT/demo" . && GRAPEVINE_URL=http://127.0.0.1:{api}"#));
+        self.start(&format!("grapevine serve {flags} --port {api} --peer-port {local}"), READY)
+    }
+
+    /// Starts `grapevine serve` with its default of five local peers, which use the ports from `peer_port`.
+    async fn serve_by_default(&self, port: u16, peer_port: u16) -> Process {
+        let server = self.start(&format!("grapevine serve --port {port} --peer-port {peer_port}"), READY);
+        self.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{port}"));
+        self.wait_for_machines(5).await;
+        server
+    }
+
+    async fn wait_for_machines(&self, count: usize) {
+        let summary = format!("{count} of {count} machines online");
+        eventually(&summary, async || self.run("grapevine machines").contains(&summary)).await;
     }
 
     async fn wait_for_file(&self, name: &str, content: &str) {
@@ -146,11 +172,8 @@ impl Readme {
         let machine = Machine::new();
         let [api, first, second, third, local, ..] = free_ports::<10>();
         let ports = [(8000, api), (9001, local), (9201, first), (9202, second), (9203, third)];
-        let [make, pushes, upload, peers, lab] = examples("README.md", &ports);
-        let recipe = machine.run(&make);
-        let flags = recipe.lines().find_map(|line| line.strip_prefix("\"target/debug/grapevine\" serve ")).unwrap();
-        machine.run(&format!(r#"cp -r "$ROOT/demo" . && GRAPEVINE_URL=http://127.0.0.1:{api}"#));
-        let server = machine.start(&format!("grapevine serve {flags} --port {api} --peer-port {local}"), READY);
+        let [make, pushes, _same_as_the_tutorial, upload, peers, lab] = examples("README.md", &ports);
+        let server = machine.make_run(&make, api, local);
         let text = replace_ports(&machine.read("README.md"), &ports);
         Self { text, server, machine, first_peer: loopback(first), pushes, upload, peers, lab }
     }
@@ -218,75 +241,41 @@ async fn load_balancer_example_survives_a_rolling_restart() {
 }
 
 #[test]
-fn concepts_page_has_no_untested_examples() {
-    let [] = examples("docs/start/uploads.md", &[]);
-}
-
-#[test]
 fn install_commands_are_valid() {
     let machine = Machine::new();
-    let [_tested_with_the_package, blocks @ ..] = examples::<5>("docs/reference/installation.md", &[]);
-    assert!(blocks[0].contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
-    for block in blocks {
+    let [run, build, cargo, dist, _tested_with_the_package] = examples("docs/start/install.md", &[]);
+    assert!(cargo.contains(concat!("--git URL ", env!("CARGO_PKG_NAME"), "\n")));
+    for block in [run, build, cargo, dist] {
         machine.run(&block);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn publishing_and_deployment_examples_run() {
-    require(&["python3"]);
     let machine = Machine::new();
-    let [api, local, _origin] = free_ports();
-    let [commands, model] = examples("docs/reference/publishing.md", &[]);
-    let [peer, config, _unit, stateful, push_stateful, _service, once] =
-        examples("docs/reference/deployments.md", &[(9001, local), (9201, 0)]);
-    let _server = machine.serve(api, local);
-    machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}\n{commands}"));
+    let [api, local, ..] = free_ports::<7>();
+    let [first, dry_run, second, download, model] = steps("docs/guides/publish.md", &[]);
+    let _server = machine.serve_by_default(api, local).await;
+    for step in [first, dry_run, second, download] {
+        machine.follow(&step, 0);
+    }
     assert_eq!(machine.read("copy/index.html"), "one\n");
+
     let cache = ".cache/huggingface/hub/models--org--model";
     machine.run(&format!(
         "mkdir -p {cache} && cd {cache} && mkdir -p blobs refs snapshots/5e && printf 5e >refs/main && \
          echo weights >blobs/1f && ln -s ../../blobs/1f snapshots/5e/model.bin && cd ~"
     ));
-    machine.run(&model);
+    machine.follow(&model, 0);
     machine.run("grapevine pull models/chat");
     assert_eq!(machine.read("chat/model.bin"), "weights\n");
-    machine.run(&once);
-    assert_eq!(machine.read("site-live/index.html"), "one\n");
-    let _peer = machine.start(&peer, LISTENING);
-    machine.wait_for_file("live/index.html", "one\n").await;
 
-    machine.run("mkdir -p shop/data && cd shop && touch shop.py data/local.db && python3 -m venv --without-pip .venv");
-    let stateful = stateful.replace("/srv/", "srv/").replace("systemctl", "true").replace("group =", "# group =");
-    fs::write(machine.path("shop.toml"), stateful).unwrap();
-    let command = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --data-dir shop-peer --config shop.toml");
-    let shop = machine.start(&command, LISTENING);
-    shop.wait_for_log("[Status] reporting");
-    machine.run(&push_stateful);
-    let imports = machine.run("cd srv/shop/live && .venv/bin/python -v -c 'import shop' 2>&1 && cd ~");
-    assert!(imports.lines().any(|line| line.contains(".pyc matches") && line.ends_with("/shop.py")), "{imports}");
-    machine.run("cmp shop/__pycache__/shop.*.pyc srv/shop/live/__pycache__/shop.*.pyc");
-    assert_eq!(
-        machine.run("ls -A srv/shop/.live.shared/data && readlink srv/shop/live/data"),
-        "../../.live.shared/data\n"
-    );
-
-    let config = config.replace("/usr/local/bin/check-nginx", "true").replace("systemctl", "true");
-    fs::write(machine.path("grapevine.toml"), config.replace("www-data", "root")).unwrap();
-    let args = ["grapevine".into(), "peer".into(), "--config".into(), machine.path("grapevine.toml").into()];
-    let settings = server::config::read(args, |_variable| None).unwrap();
-    let server::cli::Command::Peer(peer) = settings.cli.command else { panic!("expected the peer command") };
-    assert_eq!(peer.deploy[0].reload.as_ref().unwrap().args, ["reload", "nginx"]);
-}
-
-/// The package tests run these keys under systemd.
-#[test]
-fn unit_example_is_a_valid_fleet_configuration() {
-    let machine = Machine::new();
-    let [_, _, unit, ..] = examples::<7>("docs/reference/deployments.md", &[]);
-    fs::create_dir(machine.path("fleet")).unwrap();
-    fs::write(machine.path("fleet/shop.toml"), unit).unwrap();
-    machine.run("ln -s /bin/true target/debug/systemctl && grapevine config check ./fleet");
+    let [peer, read, _tested_with_the_package, once] =
+        steps("docs/guides/deploy-files.md", &[(9001, local), (9201, 0)]);
+    machine.follow(&once, 0);
+    let _peer = machine.start(&peer.script, LISTENING);
+    machine.wait_for_file("live/index.html", "two\n").await;
+    machine.follow(&read, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -294,7 +283,7 @@ async fn rabbitmq_walkthrough_reaches_every_peer() {
     let (machine, rabbit) = (Machine::new(), Rabbit::start().await);
     let [api, origin, first, second, third] = free_ports();
     let ports = [(8000, api), (9000, origin), (9001, first), (9002, second), (9003, third)];
-    let [lab, docker, serve, peers, bridge, upload, legacy] = examples::<7>("docs/reference/rabbitmq.md", &ports)
+    let [lab, docker, serve, peers, bridge, upload, legacy] = examples::<7>("docs/guides/by-hand.md", &ports)
         .map(|block| block.replace("amqp://guest:guest@127.0.0.1:5672/%2f", &rabbit.url()));
     assert!(docker.contains("-p 127.0.0.1:5672:5672"), "the container must publish the port in the AMQP URL");
     machine.run(&lab);
@@ -337,64 +326,6 @@ fn dashboard_examples_run() {
     machine.run(&format!("curl -s http://127.0.0.1:{ui}/ui/"));
 }
 
-/// Finds Markdown files recursively, skipping hidden directories, build output and the README's export directory.
-pub(crate) fn markdown_files(dir: &Path) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        if name.starts_with('.') || ["target", "grapevine-data", "machine-files"].contains(&name.as_str()) {
-            continue;
-        }
-        if path.is_dir() {
-            files.extend(markdown_files(&path));
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            files.push(path);
-        }
-    }
-    files
-}
-
-/// Reads a Markdown file without its fenced code blocks.
-fn prose(page: &Path) -> String {
-    fs::read_to_string(page).unwrap().split("```").step_by(2).collect()
-}
-
-/// Returns the anchors that GitHub generates for a page's headings.
-fn anchors(page: &Path) -> BTreeSet<String> {
-    let mut anchors = BTreeSet::new();
-    for heading in prose(page).lines().filter(|line| line.starts_with('#')) {
-        let mut slug = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        slug.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
-        let (mut anchor, mut repeats) = (slug.clone(), 0);
-        while !anchors.insert(anchor) {
-            repeats += 1;
-            anchor = format!("{slug}-{repeats}");
-        }
-    }
-    anchors
-}
-
-#[test]
-fn relative_links_and_anchors_resolve() {
-    let (mut checked, mut broken) = (0, Vec::new());
-    for page in markdown_files(&root()) {
-        let without_code: String = prose(&page).split('`').step_by(2).collect();
-        let links = without_code.split("](").skip(1).map(|rest| rest.split([')', ' ']).next().unwrap());
-        for link in links.filter(|link| !link.contains(':')) {
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
-            let resolves = target.exists() && (anchor.is_empty() || anchors(&target).contains(anchor));
-            if !resolves {
-                broken.push(format!("{}: {link}", page.display()));
-            }
-            checked += 1;
-        }
-    }
-    assert!(checked > 0, "found no links to check");
-    assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
-}
-
 #[tokio::test]
 async fn troubleshooting_covers_every_condition() {
     let app = App::start().await;
@@ -410,35 +341,52 @@ async fn troubleshooting_covers_every_condition() {
 mod slow {
     use super::*;
 
+    #[test]
+    fn demonstration_breaks_releases_rolls_back_and_takes_an_upload() {
+        let machine = Machine::new();
+        let [api, local, ..] = free_ports::<7>();
+        let [make, status, broken, good, rollback] = steps("docs/start/demo.md", &[(8000, api)]);
+        let _server = machine.make_run(&make.script, api, local);
+        machine.follow(&status, 0);
+        machine.follow(&broken, 1);
+        machine.follow(&good, 0);
+        machine.follow(&rollback, 0);
+
+        // That page sets no user.
+        machine.run("GRAPEVINE_USER=");
+        let [upload] = steps("docs/start/uploads.md", &[(8000, api)]);
+        machine.follow(&upload, 0);
+    }
+
     #[tokio::test]
-    async fn fleet_examples_check_and_forget_a_machine() {
-        let (machine, [api, local, _origin]) = (Machine::new(), free_ports());
-        let [status, .., list, forget] = examples::<16>("docs/reference/rollouts.md", &[]);
-        let _server = machine.serve(api, local);
-        let peer = format!("grapevine peer --port 0 --peer 127.0.0.1:{local} --machine-name web-2");
-        let peer = machine.start(&peer, "[Status] reporting");
-        machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-        machine.run("curl -s $GRAPEVINE_URL/files -H 'X-User-Id: alice' -F 'uploaded=@README.md;filename=app.conf'");
-        assert!(machine.run(&status).contains("2 of 2 machines done"));
-        assert!(peer.terminate().success());
-        let is_stopped = |line: &str| line.contains("web-2") && line.contains("stopped");
-        eventually("the peer is listed as stopped", async || machine.run(&list).lines().any(is_stopped)).await;
-        machine.run(&forget);
-        assert!(!machine.run(&list).contains("web-2"));
+    async fn export_mirrors_a_file() {
+        let machine = Machine::new();
+        let [api, local, ..] = free_ports::<7>();
+        let [peer, push] = steps("docs/guides/export.md", &[(9001, local), (9201, 0)]);
+        let _server = machine.serve_by_default(api, local).await;
+        let _peer = machine.start(&peer.script, "[Status] reporting");
+        machine.wait_for_machines(6).await;
+        machine.follow(&push, 0);
     }
 
     #[test]
     fn api_examples_run_in_order() {
+        require(&["jq"]);
         let machine = Machine::new();
         let [api] = free_ports();
         let _server = machine.serve(api, 0);
         machine.run(&format!("GRAPEVINE_URL=http://127.0.0.1:{api}"));
-        for block in examples::<9>("docs/reference/api.md", &[(8000, api)]) {
+        let guide = steps::<6>("docs/guides/curl.md", &[(8000, api)]);
+        for step in &guide {
+            machine.follow(step, 0);
+        }
+        assert!(machine.run(r#"command curl -s $API/files/$FILE -H "$AUTH""#).contains("404"));
+
+        // The reference continues from the guide's upload.
+        machine.follow(&guide[1], 0);
+        for block in examples::<5>("docs/reference/api.md", &[]) {
             machine.run(&block);
         }
-        assert_eq!(machine.read("first.txt"), "first draft\n");
-        assert_eq!(machine.read("latest.txt"), "second draft\n");
-        assert_eq!(machine.run(r#"curl -s $API/files -H "$AUTH""#), "[]");
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -138,14 +138,14 @@ fn metrics_reference_is_up_to_date() {
         let (labels, commands) = (family.labels.join(", "), family.commands.join(", "));
         format!("| `{}` | {} | {labels} | {commands} | {} |\n", family.name, family.kind().as_str(), family.help)
     });
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/monitoring.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
     let page = fs::read_to_string(&path).unwrap();
     // The table ends the page.
     let expected = [page.split(HEADER).next().unwrap(), HEADER, &rows.collect::<Vec<_>>().concat()].concat();
     if env::var_os("GRAPEVINE_UPDATE_DOCS").is_some_and(|value| value == "1") {
         return fs::write(&path, &expected).unwrap();
     }
-    assert!(page == expected, "docs/operate/monitoring.md is out of date; run this test with GRAPEVINE_UPDATE_DOCS=1");
+    assert!(page == expected, "docs/reference/metrics.md is out of date; run this test with GRAPEVINE_UPDATE_DOCS=1");
 }
 
 mod slow {

@@ -40,6 +40,7 @@ pub fn Header(session: Session) -> impl IntoView {
                 </a>
                 <ConnectionBadge connection=session.connection.into() />
                 <small class="muted" data-testid="age">{text(move || age().unwrap_or_default())}</small>
+                <a href="../manual/">"Manual"</a>
                 <a href="../docs">"API"</a>
                 {identity(session)}
                 {user::is_signed_in().then(|| view! { <a href="../signout">"Sign out"</a> })}

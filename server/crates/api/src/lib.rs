@@ -11,6 +11,7 @@ pub mod fleet_preview;
 pub mod headers;
 pub mod limits;
 pub mod listener;
+mod manual;
 mod memory;
 pub mod metrics;
 pub mod middleware;
@@ -74,7 +75,7 @@ use crate::routes::ui::{self, Asset};
 use crate::routes::{
     accounts, chunks, commits, deliveries, diffs, download, entries, events, faults, files, health, history, lab,
     machines, names, notifications, openapi, peers, policies, promote, recover, releases, replicas, republish,
-    services, sets, shares, signin, stream, troubleshooting,
+    services, sets, shares, signin, stream,
 };
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
@@ -252,11 +253,11 @@ fn finish_router<S: Clone + Send + Sync + 'static>(
     let cors = (!config.allowed_origins.is_empty()).then(|| cors::layer(&config.allowed_origins));
     let routes = routes
         .route("/", get(async || Redirect::temporary("/ui/")))
-        .merge(troubleshooting::page())
         .fallback(async || ApiError::NoSuchPage)
         .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
         .layer(from_fn_with_state(authenticator, auth::check))
         .merge(downloads::routes(config.downloads.clone()))
+        .merge(manual::routes(true))
         .layer(from_fn_with_state(config, origin_check::check))
         .layer(from_fn(cache::apply));
     let routes = if let Some(cors) = cors { routes.layer(cors) } else { routes };
@@ -392,7 +393,7 @@ mod tests {
         let proxied: BTreeSet<_> = backends.map(|backend| Url::parse(backend).unwrap().path().to_owned()).collect();
 
         // Trunk serves the dashboard (`/ui`) itself.
-        let pages = ["/docs", "/openapi.json", "/signin", "/signout"].map(str::to_owned);
+        let pages = ["/docs", "/manual", "/openapi.json", "/signin", "/signout"].map(str::to_owned);
         let paths = api().into_openapi().paths.paths.into_keys().chain(pages);
         let routes: BTreeSet<_> = paths.map(|path| format!("/{}", path.split('/').nth(1).unwrap())).collect();
         assert_eq!(proxied, routes, "Trunk.toml needs one proxy per top-level route");

@@ -10,9 +10,10 @@ use grapevine_control::wire::readiness::{OpsCondition, OpsReady};
 
 use crate::error::ApiError;
 use crate::limits::Limits;
+use crate::manual;
 use crate::middleware::cache;
 use crate::monitor::Monitor;
-use crate::routes::{health, troubleshooting};
+use crate::routes::health;
 
 /// Enough for a few scrapers and probes, and few enough to leave the process its file descriptors.
 const MAX_CONNECTIONS: usize = 32;
@@ -27,7 +28,7 @@ pub fn router(monitor: Monitor) -> Router {
         .route("/health", get(health::health))
         .route("/metrics", get(health::metrics))
         .route("/ready", get(ready))
-        .merge(troubleshooting::page())
+        .merge(manual::routes(false))
         .fallback(async move || not_found())
         .method_not_allowed_fallback(async || ApiError::MethodNotAllowed)
         .layer(from_fn(cache::apply))

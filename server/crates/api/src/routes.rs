@@ -30,6 +30,5 @@ pub(crate) mod sets;
 pub mod shares;
 pub mod signin;
 pub mod stream;
-pub(crate) mod troubleshooting;
 pub mod ui;
 mod versions;

@@ -127,6 +127,8 @@ fn stages(value: &Value) -> Result<Vec<Stage>, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use grapevine_deploy::deploy::target::{HealthCheck, UrlOptions};
 
     use super::*;
@@ -165,6 +167,44 @@ mod tests {
         let owner = r#", owner = "deleted-user""#;
         assert!(service(keys, owner).is_err());
         assert!(service(&format!("{keys}, removed = true"), owner).is_ok());
+    }
+
+    /// Returns the keys that the error for an unknown one lists.
+    fn offered(error: &str, prefix: &str) -> BTreeSet<String> {
+        let list = error.split_once("the keys are ").unwrap().1.split(';').next().unwrap();
+        list.replace(" and ", ", ").split(", ").map(|key| format!("{prefix}{key}")).collect()
+    }
+
+    #[test]
+    fn table_in_the_manual_has_every_key() {
+        let page = include_str!("../../../../docs/reference/service-keys.md");
+        let rows: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`')).collect();
+        let documented: BTreeSet<_> = rows.iter().map(|(key, _)| (*key).to_owned()).collect();
+
+        let mut known = offered(&service(", x = 1", "").unwrap_err(), "");
+        known.extend(offered(&service("", ", x = 1").unwrap_err(), "deploy."));
+        for table in ["health", "drain", "policy"] {
+            let error = service(&format!(", {table} = {{ x = 1 }}"), "").unwrap_err();
+            known.extend(offered(&error, &format!("{table}.")));
+        }
+        assert_eq!(documented, known);
+
+        let alone = rows.iter().filter(|(key, rest)| rest.ends_with("| Yes |") && !key.starts_with("health."));
+        let alone: BTreeSet<_> = alone.map(|(key, _)| key.trim_start_matches("deploy.").to_owned()).collect();
+        assert_eq!(alone, offered(&format!("the keys are {}", super::super::KEYS), ""));
+
+        // The errors' lists are written by hand, so compare them with what the parsers read.
+        let parsers = [
+            include_str!("../deploy.rs"),
+            include_str!("service.rs"),
+            include_str!("systemd.rs"),
+            include_str!("url_check.rs"),
+        ];
+        let calls =
+            parsers.iter().flat_map(|source| source.split("#[cfg(test)]").next().unwrap().split("table, \"").skip(1));
+        for key in calls.map(|rest| rest.split('"').next().unwrap()).filter(|key| !key.contains(' ')) {
+            assert!(known.iter().any(|dotted| dotted.rsplit('.').next() == Some(key)), "{key}");
+        }
     }
 
     #[test]

@@ -52,7 +52,7 @@ echo $! >"$SHOP_DIR/pid"
 
 /// Returns a block of the drain recipes, with loopback as the balancer's address.
 fn recipe(language: &str, index: usize) -> String {
-    let page = fs::read_to_string(root().join("docs/reference/rollouts.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/guides/drain-commands.md")).unwrap();
     let block = page.split(&format!("```{language}\n")).nth(index + 1).unwrap().split("```").next().unwrap();
     block.replace("0.0.0.0", "127.0.0.1")
 }
@@ -119,7 +119,7 @@ impl Shop {
             let locations = replace_ports(&recipe("nginx", index), &[(8080, service)]);
             format!(
                 "server {{ listen 127.0.0.1:{port}; {} }}",
-                locations.replace("/srv/site", self.dir(number).to_str().unwrap())
+                locations.replace("/srv/shop", self.dir(number).to_str().unwrap())
             )
         };
         self.proxies.push(Nginx::start(&[(for_nginx, 0), (for_haproxy, 2)].map(server).concat(), for_haproxy).await);
@@ -199,7 +199,7 @@ mod slow {
     async fn no_change_of_a_service_costs_a_request() {
         require(&["curl", "haproxy", "python3"]);
         let fleet = Fleet::cluster(0, &[]);
-        let [.., mut definition, _once] = examples::<7>("docs/reference/deployments.md", &[]);
+        let [mut definition, _ready] = examples("docs/guides/drain-commands.md", &[]);
         let fronts @ [nginx_port, haproxy_port] = free_ports();
         let ports = std::array::from_fn(|_| free_ports());
         let mut shop = open(&fleet, &definition, ports).await;

@@ -67,7 +67,7 @@ pub(crate) async fn list_chunks(
 /// Get block checksums for a patch
 ///
 /// Returns the rolling checksums of the 512-byte blocks in some chunks of your name's latest version, up to 32 MiB of
-/// content. internals/protocol.md has the format.
+/// content. The manual's `internals/protocol.md` has the format.
 #[utoipa::path(get, path = "/checksums/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes"), ChecksumsQuery),
     responses(

@@ -119,7 +119,7 @@ enum PublishOrDiff {
     request_body(content((Binary = "*/*"), (Binary = "application/vnd.grapevine.delta")),
         description = "The content, or a delta: records that each have a tag byte and a big-endian field. They are 1 (the \
             8-byte size), 2 (an 8-byte length and that much content), 3 (the 32-byte hash of a chunk that \
-            `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). internals/protocol.md has the optional types 4 to 7."),
+            `GET /chunks/{name}` lists) and, last, 0 (the content's BLAKE3 hash). The manual's `internals/protocol.md` has the optional types 4 to 7."),
     responses(
         (status = 200, description = "Version added, content unchanged, or the result of `dry_run` or `for_set`", body = inline(PublishOrDiff),
             headers(("etag" = String, description = "The latest version in quotes"))),

@@ -55,7 +55,7 @@ fn respond(assets: &[Asset], name: &str, headers: &HeaderMap, uri: &Uri) -> Resp
 }
 
 impl Asset {
-    fn respond(&self, headers: &HeaderMap) -> Response {
+    pub(crate) fn respond(&self, headers: &HeaderMap) -> Response {
         let (coding, bytes) = self.negotiate(headers);
         let cache_control = if is_hashed(self.name) { CACHE_IMMUTABLE } else { CACHE_REVALIDATE };
         let tag = format!("\"{}\"", &blake3::hash(bytes).to_hex().get(..32).unwrap_or_default());
@@ -96,6 +96,8 @@ fn content_type(name: &str) -> &'static str {
         "html" => "text/html; charset=utf-8",
         "css" => "text/css; charset=utf-8",
         "js" => "text/javascript; charset=utf-8",
+        "png" => "image/png",
+        "webp" => "image/webp",
         "svg" => "image/svg+xml",
         "wasm" => "application/wasm",
         _ => "application/octet-stream",
