@@ -113,7 +113,7 @@ pub enum Command {
     /// Publish a file or directory under a name.
     #[command(after_help = "Exit status:\n\n\
         - 0: published or unchanged and, with `--wait`, every expected machine (or `--min`) is done\n\
-        - 1: a machine or a request failed, or a staged rollout was aborted\n\
+        - 1: a machine or a request failed, or a rollout was aborted\n\
         - 2: invalid arguments or an unusable source; nothing was published\n\
         - 3: the wait timed out and no machine has failed\n\
         - 4: a newer version superseded the incomplete one\n\n\
@@ -123,23 +123,23 @@ pub enum Command {
         grapevine push ./nginx --name web/nginx --dry-run\n  \
         grapevine push - --name reports/daily --wait --min 95% --json")]
     Push(Push),
-    /// Download a named file or directory.
+    /// Download an artifact.
     #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]
     Pull(Pull),
-    /// List your names with their latest versions.
+    /// List your artifacts with their latest versions.
     #[command(after_help = "Examples:\n  grapevine ls\n  grapevine ls web/ --json")]
     Ls(List),
     /// List the versions of an artifact or a service.
     #[command(after_help = "Shows their publishers, messages and outcomes.\n\n\
         Examples:\n  grapevine history web/nginx")]
     History(History),
-    /// Show what differs between two versions of a name.
+    /// Show what differs between two versions of an artifact.
     #[command(
         after_help = "Lists up to 1,000 changed paths and modes, with the lines of text files of up to 128 KiB.\n\n\
         Examples:\n  grapevine diff web/nginx\n  grapevine diff web/nginx 4 7"
     )]
     Diff(Diff),
-    /// Delete a name and all its versions.
+    /// Delete an artifact and all its versions.
     #[command(after_help = "Machines that deploy it keep their live release.\n\n\
         Examples:\n  grapevine rm web/nginx")]
     Rm(Remove),
@@ -155,34 +155,34 @@ pub enum Command {
         grapevine status app.conf --wait 2m\n  \
         grapevine status alice/app.conf --version 8 --json --url https://files.example.com")]
     Status(Status),
-    /// Show, set or clear the policy that stages a name's rollouts.
+    /// Show, set or clear the policy that stages an artifact's rollouts.
     #[command(
-        after_help = "Without flags, shows the policy. Flags change only what they name. A new policy starts from \
+        after_help = "Without flags, shows the policy. Flags change only what they name. Outside a service, a new policy starts from \
         `--stages 1,100% --max-parallel 1 --max-failures 0 --soak 10s`.\n\n\
         Examples:\n  \
         grapevine policy web/nginx --stages 1,25%,100% --max-parallel 3 --soak 2m\n  \
         grapevine policy web/nginx --clear"
     )]
     Policy(PolicyFlags),
-    /// Pause, resume or abort a name's rollout.
+    /// Pause, resume or abort an artifact's rollout.
     #[command(
         subcommand,
         after_help = "`grapevine status NAME` shows the rollout.\n\nExamples:\n  grapevine rollout resume web/nginx"
     )]
     Rollout(Rollout),
     /// Publish a version under another name, without an upload.
-    #[command(after_help = "Obeys that name's policy. Exit statuses are those of `push`.\n\n\
+    #[command(after_help = "Obeys the target's policy. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine promote staging/app prod/app --wait 30m\n  \
         grapevine promote staging/app prod/app --version 7")]
     Promote(Promote),
     /// Publish the content of an earlier version as a new version.
     #[command(
-        after_help = "Repeating an unfinished rollback continues it. Under a policy, machines take turns without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
+        after_help = "Repeating an unfinished rollback continues it. Under a policy, machines change within `max-parallel`, without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --from 8 --now\n  grapevine rollback web/nginx --to 7"
     )]
     Rollback(Rollback),
-    /// Restart a service on its machines in turns, without a new version.
-    #[command(after_help = "The first failure halts the other machines. Exit statuses are those of `push`.\n\n\
+    /// Restart a service's machines, a few at a time.
+    #[command(after_help = "The first failure blocks the other machines. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine restart shop --wait 10m")]
     Restart(Restart),
     /// List a server's machines, or hold, drain or forget one.
@@ -318,7 +318,7 @@ pub struct ServerFlags {
     /// Server URL.
     #[arg(long, value_name = "URL", default_value = DEFAULT_URL, env = "GRAPEVINE_URL", help_heading = CONNECTION, hide_env_values = true)]
     pub url: Endpoint,
-    /// User name to send as `X-User-Id`. A server without accounts needs it to know whose name you mean, unless you
+    /// User name to send as `X-User-Id`. A server without accounts needs it to know whose artifact you mean, unless you
     /// write an existing name as `OWNER/NAME`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_USER", help_heading = CONNECTION)]
     pub user: Option<UserId>,

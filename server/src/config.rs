@@ -182,7 +182,8 @@ fn parse(
             return match error.kind() {
                 // Render help from the definition that still has its environment variables, so they are listed.
                 ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-                    let help = help::with_headings(definition).try_get_matches_from(args).err();
+                    let is_short = error.kind() != ErrorKind::DisplayHelp || args.iter().any(|arg| arg == "-h");
+                    let help = help::for_display(definition, is_short).try_get_matches_from(args).err();
                     Err(ConfigError::Help(help.filter(|help| help.kind() == error.kind()).unwrap_or(error)))
                 }
                 ErrorKind::DisplayVersion => Err(ConfigError::Help(error)),

@@ -119,8 +119,8 @@ pub struct CreateToken {
     /// Token lifetime, e.g. 30m, 12h or 90d. By default, the token is valid until revoked.
     #[arg(long, value_name = "DURATION", value_parser = period, env = "GRAPEVINE_TOKEN_EXPIRES")]
     pub expires: Option<Duration>,
-    /// Limit the token to the user's names that match a pattern, such as 'web/*' (repeatable). It can then only
-    /// publish, wait, pull and roll back.
+    /// Limit the token to the user's artifacts that match a pattern, such as 'web/*' (repeatable). It can then only
+    /// publish, wait, pull, restart and roll back.
     // The key and the variable for `name` already mean the user.
     #[arg(long, visible_alias = "name", value_name = "GLOB", value_parser = pattern, env = "GRAPEVINE_TOKEN_SCOPE")]
     pub scope: Vec<String>,

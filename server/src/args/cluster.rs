@@ -147,14 +147,14 @@ pub struct Invite {
     /// Number of machines that can join with this invitation: 1 to 100, or unlimited.
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = uses, env = "GRAPEVINE_CLUSTER_USES")]
     pub uses: u32,
-    /// Mark the machines as temporary: they leave the roster after being offline for `serve --machine-expiry`.
+    /// Mark the machines as temporary: they leave the machine list after being offline for `serve --machine-expiry`.
     #[arg(long, env = "GRAPEVINE_CLUSTER_EPHEMERAL")]
     pub ephemeral: bool,
     /// Address at which the new machine can reach a peer on this machine. Defaults to this machine's outbound IPv4
     /// address and port 9001.
     #[arg(long, value_name = "HOST:PORT", env = "GRAPEVINE_CLUSTER_ADDRESS")]
     pub address: Option<HostPort>,
-    /// Put a label, such as role=db, in the machines' certificates (repeatable). Labels grant access to the names that
+    /// Put a label, such as role=db, in the machines' certificates (repeatable). Labels grant access to the artifacts that
     /// are pushed with `--readers`.
     #[arg(long, value_name = "KEY=VALUE", env = "GRAPEVINE_CLUSTER_LABEL")]
     pub label: Vec<Labels>,

@@ -28,7 +28,7 @@ pub struct Machines {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum MachineAction {
-    /// Remove an offline or stopped machine from the roster, so that rollouts no longer wait for it. It is listed again
+    /// Remove an offline or stopped machine from the machine list, so that rollouts no longer wait for it. It is listed again
     /// if it reconnects.
     #[command(after_help = "Examples:\n  grapevine machines forget web-3")]
     Forget(MachineName),
@@ -41,10 +41,10 @@ pub enum MachineAction {
         #[arg(short, long, value_name = "WHY", value_parser = message, allow_hyphen_values = true, env = "GRAPEVINE_MACHINES_MESSAGE")]
         message: Option<String>,
     },
-    /// End a machine's hold. It catches up in its turn.
+    /// End a machine's hold. It then catches up, within `max-parallel`.
     #[command(after_help = "Examples:\n  grapevine machines unhold web-3")]
     Unhold(MachineName),
-    /// Take a machine out of service for a reboot or repair. It waits for its services' turns, and keeps them until `undrain`.
+    /// Take a machine out of service for a reboot or repair. It counts against `max-parallel` until `undrain`.
     #[command(after_help = "Examples:\n  grapevine machines drain web-3 --wait")]
     Drain(DrainFlags),
     /// Return a drained machine to service once it is healthy, or withdraw a drain that is waiting.

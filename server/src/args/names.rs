@@ -53,7 +53,7 @@ impl WaitFlags {
 /// Arguments of `grapevine pull`.
 #[derive(Debug, Clone, Args)]
 pub struct Pull {
-    /// Name to download or, for an admin, `OWNER/NAME`.
+    /// Artifact to download or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_PULL_NAME")]
     pub name: Name,
     /// Where to save it, or `-` for standard output. Defaults to the last segment of NAME. A file replaces an existing
@@ -77,10 +77,10 @@ impl Pull {
 /// Arguments of `grapevine ls`.
 #[derive(Debug, Clone, Args)]
 pub struct List {
-    /// List only names that begin with this text.
+    /// List only artifacts whose names begin with this text.
     #[arg(value_name = "PREFIX", env = "GRAPEVINE_LS_PREFIX")]
     pub prefix: Option<String>,
-    /// List every name that you may see, as `OWNER/NAME`. Admins and viewers see those of all owners.
+    /// List every artifact that you may see, as `OWNER/NAME`. Admins and viewers see those of all owners.
     #[arg(long, env = "GRAPEVINE_LS_ALL")]
     pub all: bool,
     #[command(flatten)]
@@ -90,7 +90,7 @@ pub struct List {
 /// Arguments of `grapevine rm`.
 #[derive(Debug, Clone, Args)]
 pub struct Remove {
-    /// Name to delete or, for an admin, `OWNER/NAME`.
+    /// Artifact to delete or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_RM_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub struct History {
 /// Arguments of `grapevine rollback`.
 #[derive(Debug, Clone, Args)]
 pub struct Rollback {
-    /// Name to roll back or, for an admin, `OWNER/NAME`.
+    /// Artifact to roll back or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
     pub name: Name,
     /// Version whose content to publish. Defaults to the last good one: the newest that was deployed without failures
@@ -121,7 +121,7 @@ pub struct Rollback {
     /// it, refuse.
     #[arg(long, value_name = "N", value_parser = version, conflicts_with = "to")]
     pub from: Option<Version>,
-    /// Restart all machines at once, instead of in turns under the policy. Hurries an unfinished rollback.
+    /// Change all machines at once, whatever `max-parallel` allows. Hurries an unfinished rollback.
     #[arg(long, env = "GRAPEVINE_ROLLBACK_NOW")]
     pub now: bool,
     /// Do not ask before skipping a version, or restoring one that was rolled back.
@@ -136,13 +136,13 @@ pub struct Rollback {
 /// Arguments of `grapevine diff`.
 #[derive(Debug, Clone, Args)]
 pub struct Diff {
-    /// Name whose versions to compare or, for an admin, `OWNER/NAME`.
+    /// Artifact whose versions to compare or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_DIFF_NAME")]
     pub name: Name,
     /// The old version. Defaults to the one before TO.
     #[arg(value_name = "FROM", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_FROM")]
     pub from: Option<Version>,
-    /// The new version. Defaults to the candidate of an open or aborted staged rollout, or else the latest version.
+    /// The new version. Defaults to the candidate of an open or aborted rollout, or else the latest version.
     #[arg(value_name = "TO", value_parser = version, allow_negative_numbers = true, env = "GRAPEVINE_DIFF_TO")]
     pub to: Option<Version>,
     #[command(flatten)]
@@ -152,7 +152,7 @@ pub struct Diff {
 /// Arguments of `grapevine promote`.
 #[derive(Debug, Clone, Args)]
 pub struct Promote {
-    /// Name whose content to publish or, for an admin, `OWNER/NAME`.
+    /// Artifact whose content to publish or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "SOURCE", env = "GRAPEVINE_PROMOTE_SOURCE")]
     pub source: Name,
     /// Name to publish it under or, for an admin, `OWNER/NAME`.

@@ -69,11 +69,11 @@ pub struct Peer {
     pub report_to: Vec<HostPort>,
     /// Keep the published file or directory NAME of the user OWNER live at PATH, which becomes a symlink that is swapped
     /// atomically (repeatable). For a check, a reload command or an owner, use a `[[peer.deploy]]` table in the
-    /// configuration file. Unless `--export`, `--on-held` or `--content` is set, the peer downloads only these names.
+    /// configuration file. Unless `--export`, `--on-held` or `--content` is set, the peer downloads only these artifacts.
     #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = deploy::target, env = "GRAPEVINE_DEPLOY",
         hide_env_values = true, help_heading = "Deployments")]
     pub deploy: Vec<Target>,
-    /// Run a service of several names, which share a turn, a drain and a health check (repeatable). Write it as a
+    /// Run a service of one or more artifacts, which share a restart, a drain and a health check (repeatable). Write it as a
     /// `[[peer.service]]` table in the configuration file.
     #[arg(long, value_name = "TABLE", value_parser = deploy::service::table, env = "GRAPEVINE_SERVICE",
         hide_env_values = true, help_heading = "Deployments")]
@@ -83,7 +83,7 @@ pub struct Peer {
     #[arg(long, value_name = "OWNER/NAME", env = "GRAPEVINE_CONFIG_FROM", help_heading = "Deployments")]
     pub config_from: Option<QualifiedName>,
     /// Synchronise, download, export and deploy once, then exit: with status 0 if all succeeded, 1 after a failure or
-    /// if a deployed name does not exist, and 3 after a timeout.
+    /// if a deployed artifact does not exist, and 3 after a timeout.
     #[arg(long, env = "GRAPEVINE_ONCE", help_heading = "Deployments")]
     pub once: bool,
     /// Time limit of `--once`, in seconds or with a unit.

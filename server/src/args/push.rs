@@ -27,8 +27,8 @@ pub struct Push {
     /// user's `OWNER/NAME`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_PUSH_NAME")]
     pub name: Option<Name>,
-    /// Also publish PATH under NAME, as one set (repeatable). A set has one rollout and one restart per machine, and fails
-    /// and rolls back as a whole. It needs a policy, and names that exist. Each name keeps its readers.
+    /// Also publish PATH under NAME, and release them together (repeatable). They have one rollout and one restart per
+    /// machine, and fail and roll back together. The artifacts must exist and have a policy. Each keeps its readers.
     #[arg(long, value_name = "NAME=PATH", value_parser = member, env = "GRAPEVINE_PUSH_WITH")]
     pub with: Vec<(Name, PathBuf)>,
     /// Message for the history, of at most 1,000 bytes.
@@ -38,8 +38,8 @@ pub struct Push {
     /// fleet configuration, and list its effects.
     #[arg(long, env = "GRAPEVINE_DRY_RUN")]
     pub dry_run: bool,
-    /// Deliver the name only to machines that have all these labels, such as role=db,env=prod (repeatable). Later
-    /// pushes inherit them. Needs a cluster that requires signatures, and a name that was never public.
+    /// Deliver the artifact only to machines that have all these labels, such as role=db,env=prod (repeatable). Later
+    /// pushes inherit them. Needs a cluster that requires signatures, and an artifact that was never public.
     #[arg(long, value_name = "LABELS", env = "GRAPEVINE_PUSH_READERS")]
     pub readers: Vec<Labels>,
     /// The variable or key that should have given the readers, but is empty.
@@ -59,7 +59,7 @@ pub struct Push {
     /// Read every file, including those that have not changed since the last push according to their timestamps.
     #[arg(long, env = "GRAPEVINE_RESCAN", help_heading = SOURCE)]
     pub rescan: bool,
-    /// Publish only if N is the latest version and no staged rollout of other content is open. 0 requires a new name.
+    /// Publish only if N is the latest version and no rollout of other content is open. 0 requires a new artifact.
     #[arg(long, value_name = "N", value_parser = expected_version, env = "GRAPEVINE_IF_VERSION", help_heading = SAFEGUARDS)]
     pub if_version: Option<u64>,
     /// Publish the file or directory even if it is empty.
@@ -68,7 +68,7 @@ pub struct Push {
     /// Publish a file under the name of a directory, or a directory under the name of a file.
     #[arg(long, env = "GRAPEVINE_ALLOW_KIND_CHANGE", help_heading = SAFEGUARDS)]
     pub allow_kind_change: bool,
-    /// Publish to all machines at once, although the name has a policy. Ends an open staged rollout.
+    /// Publish to all machines at once, although the artifact has a policy. Ends an open rollout.
     #[arg(long, env = "GRAPEVINE_PUSH_NOW", help_heading = SAFEGUARDS)]
     pub now: bool,
     #[command(flatten)]

@@ -13,10 +13,10 @@ use crate::args::values::DEFAULT_WAIT;
 /// Arguments of `grapevine restart`.
 #[derive(Debug, Clone, Args)]
 pub struct Restart {
-    /// The `name` of a `[[peer.service]]` table. You must be allowed to publish one of its names on every machine.
+    /// The `name` of a `[[peer.service]]` table. You must be allowed to publish one of its artifacts on every machine.
     #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_RESTART_SERVICE")]
     pub service: String,
-    /// Restart all machines at once, instead of in turns under the policy. Hurries an unfinished restart.
+    /// Restart all machines at once, whatever `max-parallel` allows. Hurries an unfinished restart.
     #[arg(long, env = "GRAPEVINE_RESTART_NOW")]
     pub now: bool,
     /// Wait until every machine has restarted and is healthy, for up to DURATION (5m if omitted).

@@ -13,11 +13,11 @@ use crate::args::names::NameFlags;
 /// Arguments of `grapevine policy`.
 #[derive(Debug, Clone, Args)]
 pub struct PolicyFlags {
-    /// Name whose policy to show or change, even before its first version. An admin may give any owner's name, or
+    /// Artifact whose policy to show or change, even before its first version. An admin may give any owner's artifact, or
     /// `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_POLICY_NAME")]
     pub name: Name,
-    /// Cumulative numbers or percentages of the machines that deploy the name, such as 1,25%,100%. `pause` waits for
+    /// Cumulative numbers or percentages of the machines that deploy the artifact, such as 1,25%,100%. `pause` waits for
     /// `grapevine rollout resume`. A final 100% is implied.
     #[arg(long, value_name = "LIST", value_delimiter = ',', env = "GRAPEVINE_POLICY_STAGES")]
     pub stages: Vec<Stage>,
@@ -34,7 +34,7 @@ pub struct PolicyFlags {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_parser = BoolishValueParser::new(), hide_possible_values = true, env = "GRAPEVINE_POLICY_ONE_ZONE_AT_A_TIME")]
     pub one_zone_at_a_time: Option<bool>,
-    /// Remove the policy, so that a push reaches all machines at once.
+    /// Remove the policy. The service's own then applies; without one, a push reaches all machines at once.
     #[arg(long, env = "GRAPEVINE_POLICY_CLEAR")]
     pub clear: bool,
     #[command(flatten)]
@@ -44,7 +44,7 @@ pub struct PolicyFlags {
 /// Arguments of `grapevine rollout`.
 #[derive(Debug, Clone, Args)]
 pub struct RolloutFlags {
-    /// Name whose rollout to control or, for an admin, `OWNER/NAME`.
+    /// Artifact whose rollout to control or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLOUT_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub struct RolloutFlags {
 /// Subcommands of `grapevine rollout`.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Rollout {
-    /// Let running trials finish, and start no others.
+    /// Let the machines that are updating finish, and start no others.
     #[command(after_help = "Examples:\n  grapevine rollout pause web/nginx")]
     Pause(RolloutFlags),
     /// Continue after a pause.
@@ -63,7 +63,7 @@ pub enum Rollout {
     /// Return every machine to the latest version, which the candidate would have replaced.
     #[command(after_help = "Examples:\n  grapevine rollout abort web/nginx")]
     Abort {
-        /// Restart all machines at once, instead of in turns under the policy.
+        /// Revert all machines at once, whatever `max-parallel` allows.
         #[arg(long, env = "GRAPEVINE_ROLLOUT_NOW")]
         now: bool,
         #[command(flatten)]

@@ -110,7 +110,7 @@ fn help_omits_the_secrets_of_deployments() {
         for args in ["peer --help", "peer -h", "help peer"] {
             let output = workspace.command(args).env(name, value).output().unwrap();
             let help = String::from_utf8_lossy(&output.stdout);
-            assert!(help.contains("--service") && !help.contains("hunter2"), "{args} with {name}: {output:?}");
+            assert!(help.contains("--deploy") && !help.contains("hunter2"), "{args} with {name}: {output:?}");
         }
     }
 }

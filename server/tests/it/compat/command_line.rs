@@ -18,7 +18,7 @@ fn grapevine<'a>(args: impl IntoIterator<Item = &'a str>) -> Output {
     Command::new(env!("CARGO_BIN_EXE_grapevine")).env_clear().args(args).output().unwrap()
 }
 
-/// Splits the short help into one line per argument. Wrapped descriptions are indented further than any argument.
+/// Splits the help into one line per argument. Wrapped descriptions are indented further than any argument.
 fn arguments(help: &str) -> Vec<String> {
     let mut arguments: Vec<String> = Vec::new();
     for line in help.lines() {
@@ -37,6 +37,12 @@ fn annotation<'a>(argument: &'a str, label: &str) -> impl Iterator<Item = &'a st
     list.into_iter().flat_map(|(list, _)| list.split(", "))
 }
 
+/// Returns an argument's possible values, which form a list if they have descriptions.
+fn possible_values(argument: &str) -> impl Iterator<Item = &str> {
+    let list = argument.split_once("Possible values:").into_iter().flat_map(|(_, list)| list.split(" - ").skip(1));
+    list.filter_map(|item| item.split([':', ' ']).next()).chain(annotation(argument, "possible values"))
+}
+
 /// Lists the flags, positional arguments (`#1`), variables (`$NAME`) and possible values (`=value`) of a command.
 fn help_items(help: &str) -> Vec<String> {
     let mut items = Vec::new();
@@ -53,7 +59,7 @@ fn help_items(help: &str) -> Vec<String> {
         names.extend(annotation(&argument, "alias").chain(annotation(&argument, "aliases")).map(str::to_owned));
         for name in names {
             items.extend(annotation(&argument, "env").map(|env| format!("{name}${}", env.trim_end_matches('='))));
-            items.extend(annotation(&argument, "possible values").map(|value| format!("{name}={value}")));
+            items.extend(possible_values(&argument).map(|value| format!("{name}={value}")));
             items.push(name);
         }
     }
@@ -65,7 +71,7 @@ fn commands_flags_and_variables_remain() {
     let snapshots = Snapshot::all("cli.txt");
     let mut current = Surface::new();
     for command in snapshots.iter().flat_map(Snapshot::subjects).collect::<BTreeSet<_>>() {
-        let help = grapevine(command.split(' ').skip(1).chain(["-h"]));
+        let help = grapevine(command.split(' ').skip(1).chain(["--help"]));
         assert!(help.status.success(), "{command}: {help:?}");
         add(&mut current, command, help_items(&String::from_utf8(help.stdout).unwrap()));
     }
