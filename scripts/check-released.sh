@@ -9,7 +9,7 @@ copy=$CARGO_TARGET_DIR/without-released
 
 rm -rf "$copy"
 mkdir -p "$copy"
-tar --create --exclude=fixtures --exclude=fuzz .cargo Cargo.* dashboard demo docs packaging server shared web | tar -xC "$copy"
+tar --create --exclude=fixtures --exclude=fuzz .cargo CHANGELOG.md Cargo.* dashboard demo docs packaging server shared web | tar -xC "$copy"
 grep -rlZE --include='*.rs' '^(mod released;|pub use crate::released::)' "$copy" |
     xargs -0 sed -i -z -E 's/\nmod released;//; s/#\[doc\(hidden\)\]\npub use crate::released::[^;]*;//g'
 # With another version, Cargo shares the dependencies but never mistakes these builds for the checkout's.

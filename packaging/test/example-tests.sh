@@ -145,7 +145,7 @@ rolls_back_and_restarts() {
 # remove_example UNIT...
 remove_example() {
     local unit
-    in_example "$(example guides/define-a-service.md "Remove a service" 1)"
+    in_example "$(example guides/define-a-service.md "Remove a service" 1 | sed 's/shop.toml/*.toml/')"
     for unit in "$@"; do on_app_machines sh -c "! systemctl is-active $unit"; done
     prints "" on_app_machines nft list tables
 }

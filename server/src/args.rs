@@ -143,7 +143,7 @@ pub enum Command {
     #[command(after_help = "Machines that deploy it keep their live release.\n\n\
         Examples:\n  grapevine rm web/nginx")]
     Rm(Remove),
-    /// Show which machines have a file, and why the others do not.
+    /// Show a service's health, or which machines have an artifact.
     #[command(after_help = "Exit status:\n\n\
         - 0: at least one machine is expected, and all expected machines are done\n\
         - 1: a delivery is incomplete or failed, a rollout was aborted, there are no files, or a request failed\n\
@@ -152,6 +152,7 @@ pub enum Command {
         - 4: a newer version superseded the incomplete one\n\n\
         Examples:\n  \
         grapevine status\n  \
+        grapevine status --service shop\n  \
         grapevine status app.conf --wait 2m\n  \
         grapevine status alice/app.conf --version 8 --json --url https://files.example.com")]
     Status(Status),

@@ -347,13 +347,12 @@ mod slow {
         let [api, local, ..] = free_ports::<7>();
         let [make, status, broken, good, rollback] = steps("docs/start/demo.md", &[(8000, api)]);
         let _server = machine.make_run(&make.script, api, local);
+        machine.run("grapevine status --service site --user demo --wait 1m");
         machine.follow(&status, 0);
         machine.follow(&broken, 1);
         machine.follow(&good, 0);
         machine.follow(&rollback, 0);
 
-        // That page sets no user.
-        machine.run("GRAPEVINE_USER=");
         let [upload] = steps("docs/start/uploads.md", &[(8000, api)]);
         machine.follow(&upload, 0);
     }
@@ -362,7 +361,7 @@ mod slow {
     async fn export_mirrors_a_file() {
         let machine = Machine::new();
         let [api, local, ..] = free_ports::<7>();
-        let [peer, push] = steps("docs/guides/export.md", &[(9001, local), (9201, 0)]);
+        let [peer, push] = steps("docs/guides/export.md", &[(9001, local), (9202, 0)]);
         let _server = machine.serve_by_default(api, local).await;
         let _peer = machine.start(&peer.script, "[Status] reporting");
         machine.wait_for_machines(6).await;

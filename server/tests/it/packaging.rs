@@ -116,9 +116,11 @@ fn help_omits_the_secrets_of_deployments() {
 }
 
 #[test]
-fn container_build_gets_cargos_configuration() {
+fn container_build_gets_cargos_configuration_and_the_manual() {
     let rules = fs::read_to_string(packaged("../.dockerignore")).unwrap();
-    assert!(rules.lines().any(|rule| rule == "!.cargo/config.toml"));
+    for input in ["!.cargo/config.toml", "!docs", "!CHANGELOG.md"] {
+        assert!(rules.lines().any(|rule| rule == input), "{input}");
+    }
 }
 
 #[test]

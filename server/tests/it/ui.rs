@@ -1,5 +1,7 @@
 //! Caching and redirects of the dashboard's static assets, and the Content-Security-Policy of all pages.
 
+use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::ports::free_ports;
 use reqwest::Method;
 
 use crate::support::app::{App, assert_problem};
@@ -9,6 +11,34 @@ use crate::support::browser::Browser;
 pub(crate) fn asset_paths(page: &str) -> Vec<&str> {
     let quoted = page.split('"').skip(1).step_by(2);
     quoted.filter(|name| [".js", ".wasm", ".css", ".svg"].iter().any(|end| name.ends_with(end))).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manual_needs_no_token_on_either_listener() {
+    let [ops] = free_ports();
+    let ops = format!("127.0.0.1:{ops}");
+    let fleet = Fleet::open(0, &["--ops-listen", &ops, "--trusted-proxy", "127.0.0.1", "--user-header", "Remote-User"]);
+    assert_eq!(reqwest::get(format!("{}/files", fleet.url)).await.unwrap().status(), 401);
+
+    for (url, has_dashboard) in [(fleet.url.clone(), true), (format!("http://{ops}"), false)] {
+        for (path, title) in [
+            ("/manual", "Grapevine manual"),
+            ("/manual/guides/", "Grapevine manual"),
+            ("/manual/guides/roll-back/", "Roll back"),
+            ("/manual/guides/roll-back.md", "Roll back"),
+            ("/manual/search?q=%FF", "Search"),
+            ("/docs/troubleshooting", "Troubleshooting"),
+        ] {
+            let response = reqwest::get(format!("{url}{path}")).await.unwrap();
+            let address = response.url().clone();
+            let page = response.text().await.unwrap();
+            assert!(page.contains(&format!("<title>{title} · ")), "{path}: {page}");
+            assert_eq!(page.contains(">Dashboard</a>\n</header>"), has_dashboard, "{path}");
+            let index = page.split_once("<header>\n  <a href=\"").unwrap().1.split_once('"').unwrap().0;
+            assert_eq!(address.join(index).unwrap().path(), "/manual/", "{path}");
+        }
+        assert_eq!(reqwest::get(format!("{url}/manual/guides/none")).await.unwrap().status(), 404);
+    }
 }
 
 #[tokio::test]

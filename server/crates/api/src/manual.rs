@@ -25,8 +25,12 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(has_dashboard: bool) -> R
     let index = async move |headers: HeaderMap| respond("", Frame { root: "./", has_dashboard }, &headers);
     let file = async move |Path(address): Path<String>, headers: HeaderMap| {
         let root = format!("./{}", "../".repeat(address.matches('/').count()));
+        let address = address.trim_end_matches('/');
+        if File::pages().any(|page| page.address().split_once('/').is_some_and(|(folder, _)| folder == address)) {
+            return Redirect::temporary(&format!("{root}#{address}")).into_response();
+        }
         // Messages name a page by its file.
-        respond(address.strip_suffix(".md").unwrap_or(&address), Frame { root: &root, has_dashboard }, &headers)
+        respond(address.strip_suffix(".md").unwrap_or(address), Frame { root: &root, has_dashboard }, &headers)
     };
     let search = async move |RawQuery(query): RawQuery| {
         let query = query.unwrap_or_default();
@@ -49,7 +53,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(has_dashboard: bool) -> R
 
 fn respond(address: &str, frame: Frame<'_>, headers: &HeaderMap) -> Response {
     let Some(file) = File::at(address) else {
-        let detail = "the manual has no such page; see /manual/".to_owned();
+        let detail = "the manual has no such page; open its index, and search there".to_owned();
         return ApiError::Rejected(StatusCode::NOT_FOUND, detail).into_response();
     };
     match file.markdown() {

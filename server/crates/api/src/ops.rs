@@ -23,7 +23,8 @@ pub fn limits() -> Limits {
 }
 
 pub fn router(monitor: Monitor) -> Router {
-    let not_found = || ApiError::Rejected(StatusCode::NOT_FOUND, "use /metrics, /health or /ready".to_owned());
+    let not_found =
+        || ApiError::Rejected(StatusCode::NOT_FOUND, "use /metrics, /health, /ready or /manual/".to_owned());
     Router::new()
         .route("/health", get(health::health))
         .route("/metrics", get(health::metrics))

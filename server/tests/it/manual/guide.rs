@@ -16,10 +16,10 @@ pub(super) struct Step {
 pub(super) fn steps<const N: usize>(page: &str, ports: &[(u16, u16)]) -> [Step; N] {
     let text = fs::read_to_string(root().join(page)).unwrap();
     let text = replace_ports(&text.replace("10.0.0.1", "127.0.0.1").replace("0.0.0.0", "127.0.0.1"), ports);
-    let parts: Vec<_> = text.split("```").collect();
+    let pieces: Vec<_> = text.split("```").collect();
 
     let mut steps: Vec<Step> = Vec::new();
-    for [prose, fenced] in parts.as_chunks().0 {
+    for [prose, fenced] in pieces.as_chunks().0 {
         let (language, block) = fenced.split_once('\n').unwrap();
         match (language, steps.last_mut()) {
             ("sh" | "toml", _) => steps.push(Step { script: block.to_owned(), output: String::new() }),

@@ -186,6 +186,9 @@ mod tests {
             ("the server is down", "operate/incidents"),
             ("canary", "guides/release"),
             ("disk_full", "operate/troubleshooting"),
+            ("add a new machine", "guides/machines"),
+            ("view application logs", "guides/status"),
+            ("firewall ports", "operate/network"),
             ("django", "guides/django"),
         ] {
             let found: Vec<_> = search(question).iter().take(3).map(|it| (it.address, &it.section.anchor)).collect();
