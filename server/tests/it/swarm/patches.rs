@@ -11,6 +11,7 @@ use grapevine_testbed::node::Node;
 use grapevine_testbed::proxy::{Interruption, Proxy};
 use grapevine_testbed::wait::{eventually, wait_for};
 use sha2::{Digest as _, Sha256};
+use shared::content::chunker::Chunker;
 
 use crate::content::{MIB, random_bytes};
 use crate::monitoring::Ops;
@@ -149,6 +150,15 @@ async fn damaged_or_missing_old_version_on_either_side_only_costs_traffic() {
     }
 }
 
+fn chunks(mut content: &[u8]) -> Vec<&[u8]> {
+    let mut chunker = Chunker::default();
+    let mut chunks = Vec::new();
+    while !content.is_empty() {
+        chunks.extend(content.split_off(..chunker.push(content).0));
+    }
+    chunks
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn new_data_does_not_cost_the_edits_beside_it_their_patches() {
     let fleet = Fleet::open(0, &[]);
@@ -156,12 +166,20 @@ async fn new_data_does_not_cost_the_edits_beside_it_their_patches() {
     let mut content = random_bytes(1, 8 * MIB);
     let old = fleet.upload("app", &content).await;
     machine.wait_for_file(&old, &content);
+
+    let old_content = content.clone();
     content.iter_mut().step_by(MIB / 2).for_each(|byte| *byte = !*byte);
     for (seed, at) in [(2, 6 * MIB), (3, 3 * MIB), (4, 0)] {
         content.splice(at..at, random_bytes(seed, 2 * MIB));
     }
     let new = fleet.replace(&old, &content).await;
-    // The chunks at both ends of each insertion may travel whole.
     let fetched = machine.wait_for_file(&new, &content);
-    assert!(fetched < 6 * MIB + MIB / 2, "{fetched}");
+
+    // The changed chunks at both ends of an insertion may travel whole, depending on the order of the requests.
+    let old_chunks = chunks(&old_content);
+    let new_chunks = chunks(&content);
+    let changed_runs = new_chunks.split(|chunk| old_chunks.contains(chunk)).map(|run| run.concat().len());
+    let (insertions, edits): (Vec<_>, Vec<_>) = changed_runs.filter(|len| *len > 0).partition(|len| *len > MIB);
+    assert_eq!((insertions.len(), edits.len()), (3, 12));
+    assert!(fetched < insertions.iter().sum::<usize>() + 100 * edits.len(), "{fetched} of {insertions:?}");
 }
