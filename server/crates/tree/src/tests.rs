@@ -291,7 +291,7 @@ proptest! {
         let unpack_into = |tree: &TempDir, base: Option<&Path>, destination: &TempDir| {
             let blob = blob_of(tree.path());
             let plan = Plan::new(&blob, "".as_ref(), base, Attributes::default()).unwrap();
-            plan.unpack_release(destination.path(), reuse).unwrap().listing
+            plan.unpack_release(destination.path(), reuse).unwrap()
         };
         let listings = [unpack_into(&published, None, &base), unpack_into(&stale, None, &other)];
         let linked = if is_stale { &other } else { &base };
@@ -315,8 +315,7 @@ fn content_of(root: &Path) -> Content {
 
 /// Unpacks `source` into `dir` as a release.
 fn release(source: &Path, base: Option<&Path>, dir: &TempDir, reuse: Reuse) -> Kept {
-    let listing =
-        Plan::with_index(content_of(source), base, None).unwrap().unpack_release(dir.path(), reuse).unwrap().listing;
+    let listing = Plan::with_index(content_of(source), base, None).unwrap().unpack_release(dir.path(), reuse).unwrap();
     let mut scanner = Scanner::default();
     scanner.push(&pack(source)).unwrap();
     let built = scanner.finish(ContentHash([0; 32])).unwrap();

@@ -11,7 +11,6 @@ use std::path::Path;
 use grapevine_base::os;
 use grapevine_blob::{Blob, placed};
 use rustix::fs::{Stat, fstat};
-use shared::content::bitset::BitSet;
 use shared::content::sharing::{Match, Matches};
 use shared::content::tree_index::{Listed, Listing, Stamp, TreeIndex};
 use shared::wire::deployment::Attributes;
@@ -60,15 +59,6 @@ pub struct Plan<'a> {
     pub(crate) is_in_base: bool,
     cost: DiskCost,
     early_copies: Vec<EarlyCopy>,
-}
-
-/// A tree that has just been unpacked.
-#[doc(hidden)] // internal
-#[derive(Debug, Default)]
-pub struct NewTree {
-    pub listing: Listing,
-    /// The numbers of the entries, other than directories, that may differ from the earlier tree's.
-    pub differing: BitSet,
 }
 
 /// Fills a new tree.
@@ -184,11 +174,11 @@ impl<'a> Plan<'a> {
     /// Like [`Self::unpack`], for a tree that other programs may write to. `destination` may be a [`skeleton`] or a
     /// [`spare`] of the earlier tree, whose other entries are deleted. Internal.
     #[doc(hidden)]
-    pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<NewTree, TreeError> {
+    pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<Listing, TreeError> {
         self.write(destination, reuse, true)
     }
 
-    fn write(&self, destination: &Path, reuse: Reuse, is_release: bool) -> Result<NewTree, TreeError> {
+    fn write(&self, destination: &Path, reuse: Reuse, is_release: bool) -> Result<Listing, TreeError> {
         let writer = Writer::open(destination, self.content.attributes, self.changed)?;
         let mut unpacking = Unpacking {
             writer: if is_release { writer.over_skeleton()? } else { writer },
@@ -200,17 +190,16 @@ impl<'a> Plan<'a> {
             early_copies: &self.early_copies,
         };
 
-        let mut tree = NewTree::default();
-        for (mut listed, number) in self.listing.entries().zip(0..) {
+        let mut written = Listing::default();
+        for mut listed in self.listing.entries() {
             let masked = Listed { entry: self.content.masked(&listed.entry).into_owned(), ..listed };
             listed.stamp = unpacking.carry_over(&masked, &self.content)?;
             if listed.stamp.is_none() {
                 listed.stamp = Some(unpacking.create(&masked, &self.content)?);
-                tree.differing.insert(number);
             }
-            tree.listing.push(&listed);
+            written.push(&listed);
         }
-        unpacking.writer.finish().map(|()| tree)
+        unpacking.writer.finish().map(|()| written)
     }
 }
 

@@ -29,14 +29,11 @@ impl Releases {
         let time = previous.filter(|it| *it < now + MAX_LEAD).map_or(now, |previous| now.max(previous + STEP));
 
         let dir = self.dir(release);
-        let comparison = self.last_comparison.lock().take();
         if let Some(linked) = linked_release(self.link())?
             && let Some(kept) = load_kept(&dir)
         {
             let replaced = self.path().join(linked);
-            let trees = [dir.as_path(), replaced.as_path()];
-            let differing = comparison.filter(|it| it.applies_to(trees)).map(|it| it.differing);
-            let renewed = times::renew(&kept.index.listing, differing.as_ref(), trees, time);
+            let renewed = times::renew(&kept.index.listing, [&dir, &replaced], time);
             drop(kept);
 
             let is_affected = |it: &Path| renewed.has_links || (it == dir && !renewed.stamps.is_empty());

@@ -25,8 +25,6 @@ use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::TreeError;
 use grapevine_tree::unpack::inventory::Inventory;
 use grapevine_tree::unpack::kept::Kept;
-use grapevine_tree::unpack::times::Comparison;
-use parking_lot::Mutex;
 use rustix::process::{Gid, geteuid, getgroups};
 use shared::content::tree_index::TreeIndex;
 use shared::wire::deployment::{DeploymentState, Release};
@@ -50,8 +48,6 @@ pub(super) struct Releases {
     pub(super) spare_lock: Arc<tokio::sync::Mutex<()>>,
     /// Number of threads that wait for that lock.
     pub(super) spare_waiters: AtomicUsize,
-    /// Of the release that was unpacked last, until the next swap.
-    pub(super) last_comparison: Mutex<Option<Comparison>>,
 }
 
 /// Returns the name of the release directory that the symlink at `link` leads to, or `None` if nothing is there.
@@ -189,13 +185,7 @@ impl Releases {
         for dir in created {
             make_reachable(dir).map_err(TreeError::io("set the mode of", dir))?;
         }
-        Ok(Self {
-            link: link.to_owned(),
-            root,
-            spare_lock: Arc::default(),
-            spare_waiters: AtomicUsize::default(),
-            last_comparison: Mutex::default(),
-        })
+        Ok(Self { link: link.to_owned(), root, spare_lock: Arc::default(), spare_waiters: AtomicUsize::default() })
     }
 
     pub(super) fn is_current(&self) -> bool {

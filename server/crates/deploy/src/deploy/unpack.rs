@@ -5,14 +5,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use grapevine_blob::{Blob, directory};
+use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::{Content, DiskCost, Reuse};
 use grapevine_tree::unpack::inventory::{Drift, Inventory};
 use grapevine_tree::unpack::kept::is_intact;
-use grapevine_tree::unpack::times::Comparison;
-use grapevine_tree::unpack::{NewTree, Plan};
 use grapevine_tree::{TreeError, clones};
 use shared::content::tree_index::{Listing, TreeIndex};
 use shared::format::{bytes, counted};
@@ -111,9 +109,7 @@ impl Releases {
         }
 
         let early_copies = blob.manifest().map(|it| room.early_copies.take(it.name(), &releases_path(self.link())));
-        let started_at = Instant::now();
-        let NewTree { listing, differing } =
-            plan.with_early_copies(early_copies.unwrap_or_default()).unpack_release(&path, reuse)?;
+        let listing = plan.with_early_copies(early_copies.unwrap_or_default()).unpack_release(&path, reuse)?;
         if let Some(index) = blob.manifest().and_then(|manifest| TreeIndex::encode(manifest, &listing)) {
             match reuse {
                 // Without it, the next version only reads more.
@@ -121,15 +117,6 @@ impl Releases {
                 // A repair depends on it.
                 Reuse::Link => self.write_atomically(&index_path(&path, is_private), &index)?,
             }
-        }
-
-        // Hard links come from the spare without a look at the live files. A command may write to either tree.
-        let has_command_before_swap = target.deployment.check.is_some() || target.drain.is_some();
-        if reuse == Reuse::Copy
-            && !has_command_before_swap
-            && let Some(base) = base
-        {
-            *self.last_comparison.lock() = Some(Comparison { release: path, base, differing, started_at });
         }
 
         warn_about_access(&self.content_path(&release), self.effective(attributes), target);

@@ -1,11 +1,10 @@
 //! Makes the files of a tree newer than the different ones that they replace, because caches compare modification times.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, Stat, Timespec, Timestamps, UTIME_OMIT, utimensat};
-use shared::content::bitset::BitSet;
 use shared::content::tree_index::{Listed, Listing, Stamp};
 
 use crate::unpack::base::Base;
@@ -13,22 +12,6 @@ use crate::unpack::stamp;
 
 /// Web servers and interpreters compare whole seconds.
 pub const STEP: Duration = Duration::from_secs(1);
-
-/// The entries in which a new release may differ from its base. A prompt swap compares only these.
-#[derive(Debug)]
-pub struct Comparison {
-    pub release: PathBuf,
-    pub base: PathBuf,
-    pub differing: BitSet,
-    pub started_at: Instant,
-}
-
-impl Comparison {
-    /// It expires, because a live file may be edited while the release is unpacked or waits for its turn.
-    pub fn applies_to(&self, trees: [&Path; 2]) -> bool {
-        trees == [self.release.as_path(), self.base.as_path()] && self.started_at.elapsed() < STEP
-    }
-}
 
 /// The files that have got another time.
 #[derive(Debug, Default)]
@@ -51,17 +34,15 @@ impl Renewed {
 }
 
 /// Gives at least `time` to each file of `tree` that differs from the one in `replaced`. Skips a file that refuses it.
-/// If the caller knows which entries may be `differing`, no others are compared.
-pub fn renew(listing: &Listing, differing: Option<&BitSet>, [tree, replaced]: [&Path; 2], time: SystemTime) -> Renewed {
+pub fn renew(listing: &Listing, [tree, replaced]: [&Path; 2], time: SystemTime) -> Renewed {
     let mut own = Base::open(Some(tree));
     let mut other = Base::open(Some(replaced));
     let mut renewed = Renewed::default();
 
-    for (Listed { entry, .. }, number) in listing.entries().zip(0..) {
+    for Listed { entry, .. } in listing.entries() {
         own.advance(&entry);
         other.advance(&entry);
-        if differing.is_none_or(|it| it.contains(number))
-            && let Some((found, dir)) = own.stat(&entry).zip(own.parent(&entry))
+        if let Some((found, dir)) = own.stat(&entry).zip(own.parent(&entry))
             && let Some(time) = new_time(&found, other.stat(&entry).as_ref(), time)
             && utimensat(dir, entry.name(), &timestamps(time), AtFlags::SYMLINK_NOFOLLOW).is_ok()
         {
@@ -91,25 +72,4 @@ pub fn timestamps(modified: SystemTime) -> Timestamps {
     let omitted = Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT };
     let since_epoch = modified.duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamps { last_access: omitted, last_modification: since_epoch.try_into().unwrap_or(omitted) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn comparison_applies_only_to_a_prompt_swap_from_its_base() {
-        let applies = |trees: [&str; 2], started_at| {
-            let comparison =
-                Comparison { release: "v3".into(), base: "v1".into(), differing: BitSet::default(), started_at };
-            comparison.applies_to(trees.map(Path::new))
-        };
-        // No time has passed since this, however slow the machine is.
-        let recent = Instant::now() + Duration::from_hours(1);
-
-        assert!(applies(["v3", "v1"], recent));
-        assert!(!applies(["v3", "v2"], recent), "it replaces a candidate");
-        assert!(!applies(["v2", "v1"], recent), "another release is linked first");
-        assert!(!applies(["v3", "v1"], Instant::now().checked_sub(STEP).unwrap()), "it has waited");
-    }
 }
