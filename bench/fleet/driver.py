@@ -85,6 +85,9 @@ class Driver(ABC):
     def deliver(self) -> list[float]:
         """Returns when every receiver has the payload, with each one's monotonic finish time if that is known."""
 
+    def finish(self) -> None:  # noqa: B027 (most tools have nothing left to do)
+        """Completes a delivery of which `deliver` has timed only a part."""
+
     def preload(self) -> None:
         """Gives every receiver the payload before an update. This is not timed."""
         self.deliver()

@@ -19,6 +19,7 @@ from driver import Driver, Setup
 from grapevine_drivers import (
     Cluster,
     ConfidentialPush,
+    Download,
     Export,
     LinkedExport,
     LinkedPush,
@@ -26,10 +27,11 @@ from grapevine_drivers import (
     Newcomers,
     Push,
     Rollback,
+    Upload,
 )
 from hosts import MAX_HOSTS, BenchmarkError, Hosts, isolate
 from measure import Fields, measure
-from other_drivers import CompressedRsync, CompressedSshRsync, Libtorrent, Rsync, SshRsync, Syncthing
+from other_drivers import CompressedRsync, CompressedSshRsync, Libtorrent, ParallelTcp, Rsync, SshRsync, Syncthing, Tcp
 from payloads import PUBLISHED, Bundles, Flat, Payload, Published, Release, Replaced, Stamped, Weights, install
 
 DRIVERS: dict[str, type[Driver]] = {
@@ -37,6 +39,8 @@ DRIVERS: dict[str, type[Driver]] = {
     "grapevine_links": LinkedExport,
     "push": Push,
     "push_links": LinkedPush,
+    "upload": Upload,
+    "download": Download,
     "rollback": Rollback,
     "rollback_links": LinkedRollback,
     "push_readers": ConfidentialPush,
@@ -47,6 +51,8 @@ DRIVERS: dict[str, type[Driver]] = {
     "rsync_ssh_z": CompressedSshRsync,
     "libtorrent": Libtorrent,
     "syncthing": Syncthing,
+    "tcp": Tcp,
+    "tcp_4": ParallelTcp,
 }
 REPOSITORY = Path(__file__).resolve().parents[2]
 TARGET = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
@@ -146,7 +152,8 @@ def parse_arguments() -> argparse.Namespace:
     for tool in args.tools:
         if (args.update or args.rounds > 1) and not DRIVERS[tool].delivers_revisions:
             parser.error(f"the {tool} driver does not support --update or --rounds")
-        if args.release and not (DRIVERS[tool].delivers_revisions or DRIVERS[tool] in (Libtorrent, Syncthing)):
+        has_build_host = issubclass(DRIVERS[tool], (Libtorrent, Syncthing, Tcp, Upload))
+        if args.release and not (DRIVERS[tool].delivers_revisions or has_build_host):
             parser.error(f"the {tool} driver does not support --release")
         if DRIVERS[tool] is Newcomers and args.others <= Newcomers.HOLDERS:
             parser.error(f"the {tool} driver needs --others above {Newcomers.HOLDERS}")

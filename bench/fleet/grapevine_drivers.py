@@ -159,6 +159,49 @@ class LinkedPush(Push):
         return ["--deploy", f"{{ name = {json.dumps(name)}, path = {json.dumps(path)}, hard-links = true }}"]
 
 
+class Upload(Push):
+    """Only the hop from the client to the server is timed. The receivers start afterwards."""
+
+    delivers_revisions = False
+
+    def start(self) -> None:
+        super().start()
+        for host in self.hosts.receivers:
+            peer = self.daemons.pop(host).process
+            peer.terminate()
+            peer.wait()
+
+    def deliver(self) -> list[float]:
+        self._upload()
+        return []
+
+    def finish(self) -> None:
+        self._download()
+
+    def _upload(self) -> None:
+        push: list[Argument] = [self.setup.binary, "push", self._published(), "--name", NAME, *self.client_flags]
+        self.run_commands("client", {self.hosts.source: push})
+
+    def _download(self) -> list[float]:
+        for host in self.hosts.receivers:
+            self._start_peer(host)
+        return self.wait_for_files()
+
+
+class Download(Upload):
+    """Only the hop from the server to the receivers is timed, from their start."""
+
+    def start(self) -> None:
+        super().start()
+        self._upload()
+
+    def deliver(self) -> list[float]:
+        return self._download()
+
+    def finish(self) -> None:
+        pass
+
+
 class Rollback(Push):
     """The payload is the previous release, and the receivers may download only 10 Mbit/s."""
 

@@ -71,6 +71,7 @@ def deliver(driver: Driver, timeout_s: int) -> Fields:
         finished = driver.deliver()
         wall_s = time.monotonic() - start
         cpu_s, traffic = cpu_seconds() - cpu_before, hosts.traffic().since(traffic_before)
+        driver.finish()
     pause(driver)
     io = {name: total - io_before.get(name, 0) for name, total in driver.io_bytes().items()}
     for host in hosts.receivers:

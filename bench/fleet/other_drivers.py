@@ -4,19 +4,20 @@ import json
 import re
 import shlex
 import shutil
+import sys
 import time
 from pathlib import Path
 from typing import ClassVar
 
 from driver import SETTLE_S, Driver, Setup
-from hosts import MAX_HOSTS, BenchmarkError, run
+from hosts import MAX_HOSTS, Argument, BenchmarkError, run
 
 
 class Rsync(Driver):
-    """All receivers pull from one rsync daemon at once, with fsync and without encryption."""
+    """All receivers pull from one rsync daemon at once, without encryption. Each then syncs its file system."""
 
     delivers_revisions = True
-    flags: ClassVar[tuple[str, ...]] = ("--archive", "--fsync")
+    flags: ClassVar[tuple[str, ...]] = ("--archive",)
     PORT = 873
 
     def start(self) -> None:
@@ -32,7 +33,6 @@ class Rsync(Driver):
         self.wait_for_port(self.hosts.source, self.PORT)
 
     def preload(self) -> None:
-        # Much quicker than rsync with an fsync for each file.
         for host in self.hosts.receivers:
             run("cp", "--archive", self.source, self.target(host))
 
@@ -40,9 +40,8 @@ class Rsync(Driver):
         url = f"rsync://{self.hosts.ip(self.hosts.source)}/source/"
         # A release replaces the previous one, so rsync must look for removed files too.
         flags = (*self.flags, "--delete") if self.hosts.build_host else self.flags
-        return self.run_commands(
-            "peer", {host: ["rsync", *flags, url, self.target(host)] for host in self.hosts.receivers}
-        )
+        pull = ["sh", "-c", f'rsync {shlex.join(flags)} {url} "$0" && sync -f "$0"']
+        return self.run_commands("peer", {host: [*pull, self.target(host)] for host in self.hosts.receivers})
 
 
 class CompressedRsync(Rsync):
@@ -50,13 +49,16 @@ class CompressedRsync(Rsync):
 
 
 class SshRsync(Driver):
-    """The source sends a new release to all receivers at once over SSH. Each then swaps its symlink."""
+    """The source sends a new release to all receivers at once over SSH. Each syncs it, and swaps its symlink."""
 
     delivers_revisions = True
     flags: ClassVar[tuple[str, ...]] = Rsync.flags
     PORT = 22
     # Runs in place of the remote rsync, so that the swap needs no second connection.
-    SWAP = 'cd "$1" && release=$2 && shift 2 && rsync "$@" && ln -s "$release" next && mv -T next source && sync .\n'
+    SWAP = (
+        'cd "$1" && release=$2 && shift 2 && rsync "$@" && sync -f . && '
+        'ln -s "$release" next && mv -T next source && sync .\n'
+    )
 
     def __init__(self, setup: Setup) -> None:
         super().__init__(setup)
@@ -117,6 +119,33 @@ class SshRsync(Driver):
 
 class CompressedSshRsync(SshRsync):
     flags = CompressedRsync.flags
+
+
+class Tcp(Driver):
+    """The source sends one file over bare TCP, without encryption or a sync. No tool can beat it on a link."""
+
+    PORT = 7000
+    CONNECTIONS = 1
+    COPY = Path(__file__).resolve().with_name("tcp_copy.py")
+
+    def start(self) -> None:
+        if len(self.setup.payload.files) != 1 or len(self.hosts.receivers) != 1:
+            raise BenchmarkError("a bare TCP copy needs one file and one receiver")
+        [self._file] = self.setup.payload.files
+        [self._receiver] = self.hosts.receivers
+        copy = self.target(self._receiver) / self._file.relative_to(self.source)
+        copy.parent.mkdir(parents=True)
+        self.start_daemon(self._receiver, sys.executable, self.COPY, "receive", copy, self.PORT)
+        self.wait_for_port(self._receiver, self.PORT)
+
+    def deliver(self) -> list[float]:
+        send: list[Argument] = [sys.executable, self.COPY, "send", self._file, self.PORT]
+        self.run_commands("client", {self.hosts.source: [*send, self.hosts.ip(self._receiver), self.CONNECTIONS]})
+        return []
+
+
+class ParallelTcp(Tcp):
+    CONNECTIONS = 4
 
 
 class Libtorrent(Driver):

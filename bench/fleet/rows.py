@@ -55,6 +55,8 @@ SERIES = {
 }
 # The further rows check one feature for regressions, and run only when they are named.
 ROWS = SERIES | {
+    "long-hops": Row(SERIES["long-link"].arguments, "upload,download,tcp,tcp_4"),
+    "longer-link": Row("-n 1 --mbit 500 --rtt 150 --release --kib 262144", "push,tcp,tcp_4"),
     "replaced": Row(f"{LAPTOP} replaced", "push"),
     "weights": Row(f"{LAPTOP} weights", "push"),
     "fast-rebuild": Row("-n 3 --mbit 0 --release --update --payload binary", "push"),
