@@ -22,6 +22,7 @@ mod disks;
 mod efficiency;
 mod exports;
 mod huge_blob;
+mod long_links;
 mod partial_downloads;
 mod portability;
 mod refusals;

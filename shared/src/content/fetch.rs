@@ -42,6 +42,7 @@ use crate::time::Instant;
 use crate::wire::content::Run;
 
 mod lifecycle;
+mod long_links;
 mod picker;
 mod priority;
 mod queue;
@@ -52,6 +53,9 @@ mod sources;
 mod throughput;
 mod transfer;
 mod zones;
+
+#[doc(hidden)] // internal
+pub use self::long_links::Parallelism;
 
 /// The download scheduler of one peer.
 #[derive(Debug)]

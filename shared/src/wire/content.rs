@@ -55,6 +55,15 @@ pub const HAS_LARGE_WINDOW: u32 = 8;
 /// A bit of [`ContentMessage::Features`]: the sender understands a base that allows moved ranges. Internal.
 #[doc(hidden)]
 pub const SENDS_MOVED_RANGES: u32 = 16;
+/// A bit of [`ContentMessage::Features`]: the sender accepts connections that begin with [`EXTRA_FIRST_BYTE`]. Internal.
+#[doc(hidden)]
+pub const ACCEPTS_EXTRA_CONNECTIONS: u32 = 32;
+/// Replaces [`FIRST_BYTE`] on a further connection to a peer, which does not take the place of the first. Internal.
+#[doc(hidden)]
+pub const EXTRA_FIRST_BYTE: u8 = b'X';
+/// How many such connections a peer may have to one other. Internal.
+#[doc(hidden)]
+pub const MAX_EXTRA_CONNECTIONS: usize = 3;
 /// Fills a link of 1 Gbit/s with a round trip of 200 ms. Internal.
 #[doc(hidden)]
 pub const LARGE_WINDOW_BYTES: u64 = 32 << 20;

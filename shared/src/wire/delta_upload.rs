@@ -25,6 +25,15 @@ pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
 /// The header with which an ordered list counts the chunks of the latest version, and allows [`DeltaRecord::Patch`].
 #[doc(hidden)] // internal
 pub const BASE_CHUNKS_HEADER: &str = "x-delta-base-chunks";
+/// The header with which that list offers [`LANES`], and with which a request then says `ID/NUMBER` to be one of them.
+#[doc(hidden)] // internal
+pub const LANE_HEADER: &str = "x-delta-lane";
+/// How many requests share a body that is divided. Each takes the next block when it has room. Internal.
+#[doc(hidden)]
+pub const LANES: usize = 4;
+/// Begins each block of a lane, before its number and its length, of 8 bytes each. No record has this tag, so an older server refuses a lane.
+#[doc(hidden)] // internal
+pub const BLOCK_TAG: u8 = 8;
 /// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks. Internal.
 #[doc(hidden)]
 pub const MAX_MANIFEST_BYTES: usize = 8 << 20;

@@ -36,6 +36,15 @@ enum Host {
 }
 
 impl HostPort {
+    /// A delay to `localhost` comes from a busy machine or a tunnel, so more connections do not shorten it.
+    #[doc(hidden)] // internal
+    pub fn is_localhost(&self) -> bool {
+        match &self.host {
+            Host::Addr(addr) => addr.ip() == Ipv4Addr::LOCALHOST || addr.ip() == Ipv6Addr::LOCALHOST,
+            Host::Name(name) => name == "localhost",
+        }
+    }
+
     /// Returns the socket address, or `None` for a host name.
     pub fn addr(&self) -> Option<SocketAddr> {
         match &self.host {

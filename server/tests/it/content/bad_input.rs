@@ -14,8 +14,8 @@ use shared::content::sharing::Matches;
 use shared::ids::{ContentHash, ManifestHash, PeerId};
 use shared::wire::content::frame::{encode, read};
 use shared::wire::content::{
-    ACCEPTS_ZSTD, Blob, ContentHello, ContentMessage, FIRST_BYTE, HAS_LARGE_WINDOW, Held, MAX_INTERESTS, Near, Refusal,
-    Run,
+    ACCEPTS_ZSTD, Blob, ContentHello, ContentMessage, EXTRA_FIRST_BYTE, FIRST_BYTE, HAS_LARGE_WINDOW, Held,
+    MAX_EXTRA_CONNECTIONS, MAX_INTERESTS, Near, Refusal, Run,
 };
 use shared::wire::peer::{MAJOR, MINOR};
 use shared::wire::rest::TopologyOut;
@@ -37,8 +37,12 @@ pub(super) struct ContentClient {
 
 impl ContentClient {
     async fn dial(addr: SocketAddr, cluster: &str, peer: PeerId) -> Self {
+        Self::dial_as(FIRST_BYTE, addr, cluster, peer).await
+    }
+
+    async fn dial_as(first_byte: u8, addr: SocketAddr, cluster: &str, peer: PeerId) -> Self {
         let mut stream = TcpStream::connect(addr).await.unwrap();
-        stream.write_all(&[FIRST_BYTE]).await.unwrap();
+        stream.write_all(&[first_byte]).await.unwrap();
         let mut guest = Self { stream, buffer: Vec::new() };
         let hello = ContentHello { major: MAJOR, minor: MINOR, cluster: cluster.to_owned(), peer };
         guest.send(&ContentMessage::Hello(hello)).await;
@@ -104,6 +108,28 @@ async fn false_corruption_report_does_not_remove_a_blob() {
             guest.send(&ContentMessage::Interest { manifest }).await;
             assert_eq!(guest.receive().await, Some(ContentMessage::Have { manifest, held: Held::All }), "{chunk}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn extra_connections_are_limited_and_replace_no_other() {
+    let peer = Node::join(&[], &[]);
+    let addr = SocketAddr::from(([127, 0, 0, 1], peer.port));
+    let is_served = async |guest: &mut ContentClient| {
+        guest.send(&ContentMessage::Interest { manifest: UNKNOWN_MANIFEST }).await;
+        matches!(guest.receive().await, Some(ContentMessage::Have { .. }))
+    };
+
+    let mut guests = vec![ContentClient::connect(addr).await];
+    for number in 0..=MAX_EXTRA_CONNECTIONS {
+        let mut extra = ContentClient::dial_as(EXTRA_FIRST_BYTE, addr, "grapevine", CLIENT_ID).await;
+        assert!(matches!(extra.receive().await, Some(ContentMessage::Hello(_))));
+        assert_eq!(is_served(&mut extra).await, number < MAX_EXTRA_CONNECTIONS, "{number}");
+        guests.push(extra);
+    }
+    guests.pop();
+    for guest in &mut guests {
+        assert!(is_served(guest).await);
     }
 }
 

@@ -23,6 +23,11 @@ const QUEUE_TIME: Duration = Duration::from_millis(200);
 const LONG_LINK_ROUND_TRIPS: u32 = 3;
 /// A longer response time is more likely a queue than the length of the path.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// Below this round trip, one connection carries more than 1.5 Gbit/s.
+pub(super) const LONG_ROUND_TRIP: Duration = Duration::from_millis(20);
+/// TCP's slow start takes ten round trips to fill a send buffer, and the average of the throughput lags behind it.
+const SETTLING_ROUND_TRIPS: u32 = 25;
+const MIN_SETTLING_TIME: Duration = Duration::from_secs(3);
 /// A source with outstanding requests is disconnected after sending nothing for this long.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff for a slow source. Not tuned.
@@ -87,6 +92,16 @@ impl Source {
         self.round_trip = self.round_trip.min(time);
     }
 
+    /// Returns `None` until a response has been timed.
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        Some(self.round_trip).filter(|time| *time < MAX_ROUND_TRIP)
+    }
+
+    /// Returns whether the source has been sending for long enough to have reached its speed.
+    pub(super) fn has_settled(&self) -> bool {
+        self.throughput.sampled_time() >= MIN_SETTLING_TIME.max(SETTLING_ROUND_TRIPS * self.round_trip)
+    }
+
     pub(super) fn accepts_requests(&self, now: Instant) -> bool {
         self.backoff_until(now).is_none() && self.open.len() < MAX_OPEN_REQUESTS && self.open_bytes < self.max_window
     }
@@ -103,6 +118,10 @@ impl Source {
             0 => INITIAL_WINDOW + self.throughput.unsampled_bytes(),
             rate => rate.saturating_mul(full_ms) / 1000,
         };
+        // On a long link, TCP doubles its rate in less time than a sample takes, so the average would hold it back.
+        let is_starting =
+            self.round_trip().is_some_and(|time| time >= LONG_ROUND_TRIP) && self.throughput.stable_rate().is_none();
+        let window = if is_starting { window.max(INITIAL_WINDOW + 2 * self.throughput.total_bytes()) } else { window };
         let in_flight = self.throughput.rate().saturating_mul(millis(LONG_LINK_ROUND_TRIPS * self.round_trip)) / 1000;
         let window = window.clamp(MIN_WINDOW, in_flight.clamp(MAX_OPEN_BYTES, self.max_window));
         // The data of the round trips must stay in flight, or a long link is idle between refills.

@@ -1,5 +1,6 @@
 //! Manages the set of sources: connections, timeouts, bans and discovery.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::backoff::Backoff;
@@ -152,11 +153,23 @@ impl Fetcher {
 
     /// Puts a source in backoff if it is far slower than the median and others can take over its requests.
     pub(super) fn back_off_if_slow(&mut self, source: SourceId) {
-        let mut rates: Vec<u64> = self.sources.values().filter_map(|source| source.throughput.stable_rate()).collect();
+        // The connections to one peer share its link, and a new one starts slowly, so they count together.
+        let mut by_peer = BTreeMap::<PeerId, u64>::new();
+        for other in self.sources.values() {
+            if let Some(rate) = other.throughput.stable_rate() {
+                *by_peer.entry(other.peer).or_default() += rate;
+            }
+        }
+        let mut rates: Vec<u64> = by_peer.values().copied().collect();
         rates.sort_unstable();
         let Some(median) = rates.get(rates.len() / 2) else { return };
+
         let Some(connection) = self.sources.get(&source) else { return };
-        if connection.throughput.stable_rate().is_none_or(|rate| rate >= median / SLOW_FACTOR)
+        if connection
+            .throughput
+            .stable_rate()
+            .and(by_peer.get(&connection.peer))
+            .is_none_or(|rate| *rate >= median / SLOW_FACTOR)
             || !self.is_replaceable(source)
         {
             return;

@@ -17,6 +17,7 @@ pub(super) struct Throughput {
     bytes: u64,
     rate: u64,
     samples: u32,
+    total_bytes: u64,
 }
 
 impl Throughput {
@@ -29,6 +30,7 @@ impl Throughput {
     pub(super) fn record(&mut self, bytes: u32, now: Instant) -> bool {
         let Some(since) = self.since else { return false };
         self.bytes += u64::from(bytes);
+        self.total_bytes += u64::from(bytes);
         let time = now - since;
         if time < SAMPLE_TIME {
             return false;
@@ -59,6 +61,15 @@ impl Throughput {
     /// Returns the bytes received in the current sample.
     pub(super) fn unsampled_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    /// Returns the least time that the complete samples cover.
+    pub(super) fn sampled_time(&self) -> Duration {
+        SAMPLE_TIME.saturating_mul(self.samples)
     }
 
     /// Returns bytes per second once there are enough samples to trust the estimate.

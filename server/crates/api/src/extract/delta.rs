@@ -18,6 +18,7 @@ use shared::wire::delta_upload::{Decoder, DeltaRecord, MAX_COMPRESSED_BYTES, chu
 use shared::wire::manifest::Root;
 
 use crate::error::ApiError;
+use crate::extract::lanes;
 use crate::extract::multipart::read_with_timeout;
 use crate::headers::content;
 use crate::memory::{self, Reservation};
@@ -63,7 +64,8 @@ pub(crate) async fn receive(
     body: Body,
 ) -> Result<(StagedBlob, Option<Announcement>), ApiError> {
     let known_bytes = memory::known_chunks_bytes(state, name).await?;
-    let _memory = memory::reserve(memory::UPLOAD_BYTES + RECORD_BYTES + known_bytes).await?;
+    let _memory =
+        memory::reserve(memory::UPLOAD_BYTES + RECORD_BYTES + known_bytes + lanes::memory_bytes(headers)).await?;
     let blob = state.store.receive_delta(name, state.config.max_upload_bytes).await?;
     let mut assembly = Assembly {
         state,

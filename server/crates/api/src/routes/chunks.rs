@@ -6,7 +6,7 @@ use axum::http::Response;
 use axum::response::IntoResponse as _;
 use serde::Deserialize;
 use shared::content::block_patch::{Checksums, MAX_REQUEST_CHUNKS};
-use shared::wire::delta_upload::{BASE_CHUNKS_HEADER, EXTENDED_HEADER, PREFETCH_HEADER};
+use shared::wire::delta_upload::{BASE_CHUNKS_HEADER, EXTENDED_HEADER, LANE_HEADER, PREFETCH_HEADER};
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
@@ -45,6 +45,7 @@ pub(crate) struct ChecksumsQuery {
         (status = 200, description = "The hashes", body = Binary, content_type = "application/octet-stream",
             headers(("x-delta-extended" = String, description = "`1`: a delta may contain records of types 4 and 5"),
             ("x-delta-prefetch" = String, description = "`1`: machines would prefetch a delta with a record of type 6"),
+            ("x-delta-lane" = String, description = "`1`: the upload may be divided into lanes"),
             ("x-delta-base-chunks" = String, description = "With `ordered`: the number of chunks in the latest version"))),
         (status = 422, description = "The name is invalid"),
     ))]
@@ -60,8 +61,11 @@ pub(crate) async fn list_chunks(
 
     let prefetch = state.swarm.fleet().would_prefetch(&name).then_some([(PREFETCH_HEADER, "1")]);
     let base_chunks = ordered.then(|| [(BASE_CHUNKS_HEADER, known.base_chunks())]);
+    // A load balancer would send the lanes to different hosts.
+    let lanes = (!state.store.is_shared()).then_some([(LANE_HEADER, "1")]);
     let hashes = if ordered { known.ordered_hashes() } else { known.sorted_hashes() };
-    Ok(([(EXTENDED_HEADER, "1")], prefetch, base_chunks, memory.into_body(hashes.into_flattened())).into_response())
+    Ok(([(EXTENDED_HEADER, "1")], prefetch, base_chunks, lanes, memory.into_body(hashes.into_flattened()))
+        .into_response())
 }
 
 /// Get block checksums for a patch

@@ -33,7 +33,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
-use crate::extract::{delta, raw};
+use crate::extract::{delta, lanes, raw};
 use crate::fleet_preview::DryRun;
 use crate::headers::{pagination, preconditions};
 use crate::middleware::audit::Subject;
@@ -115,6 +115,7 @@ enum PublishOrDiff {
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`"),
         ("if-none-match" = Option<String>, Header, description = "`*` to fail if the name exists"),
         ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"),
+        ("x-delta-lane" = Option<String>, Header, description = "`ID/NUMBER`, if four requests share the body; see the manual's `internals/protocol.md`"),
         ("repr-digest" = Option<String>, Header, description = "Digest of the content to verify, as `sha-256=:BASE64:`")),
     request_body(content((Binary = "*/*"), (Binary = "application/vnd.grapevine.delta")),
         description = "The content, or a delta: records that each have a tag byte and a big-endian field. They are 1 (the \
@@ -128,6 +129,7 @@ enum PublishOrDiff {
                 ("etag" = String, description = "The version in quotes"))),
         (status = 202, description = "The name has a policy, and a staged rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
+        (status = 204, description = "The request was a further lane of an upload, whose lane 0 gets the result"),
         (status = 400, description = "Partial body, or digest mismatch"),
         (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, no \
             online machine could try a candidate, the name cannot get these readers, or the idempotency key is in use"),
@@ -150,6 +152,9 @@ pub(crate) async fn publish(
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     let name = qualify(user, &name)?;
+    let Some(body) = lanes::join(&name, &headers, body).await? else {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    };
     let request = parse_request(&state, &name, (publisher, scope), &query, &headers).await?;
     // After a disconnect, the task keeps a partial delta, or publishes content that is complete.
     publishing::run(state, request, headers, |state, request, headers| {

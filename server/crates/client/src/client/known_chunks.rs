@@ -2,7 +2,7 @@
 
 use reqwest::header::HeaderMap;
 use shared::ids::ChunkHash;
-use shared::wire::delta_upload::{BASE_CHUNKS_HEADER, EXTENDED_HEADER, PREFETCH_HEADER};
+use shared::wire::delta_upload::{BASE_CHUNKS_HEADER, EXTENDED_HEADER, LANE_HEADER, PREFETCH_HEADER};
 
 #[derive(Debug)]
 pub(crate) struct KnownChunks {
@@ -14,6 +14,8 @@ pub(crate) struct KnownChunks {
     pub(crate) is_extended: bool,
     /// Whether machines would download the content during its upload, given its manifest.
     pub(crate) is_prefetched: bool,
+    /// Whether a large upload should be divided into lanes.
+    pub(crate) has_lanes: bool,
 }
 
 impl KnownChunks {
@@ -27,6 +29,7 @@ impl KnownChunks {
             hashes,
             is_extended: headers.contains_key(EXTENDED_HEADER),
             is_prefetched: headers.contains_key(PREFETCH_HEADER),
+            has_lanes: headers.contains_key(LANE_HEADER),
         }
     }
 

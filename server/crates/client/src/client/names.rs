@@ -1,7 +1,9 @@
 //! Typed requests for publishing by name, history and downloads.
 
+use std::pin::pin;
 use std::time::Duration;
 
+use futures_util::future::{Either, join_all, select};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::rollout::rollback::Goal;
@@ -16,6 +18,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use shared::content::block_patch::Checksums;
 use shared::ids::{ContentHash, UserId};
 use shared::wire::delta_upload;
+use shared::wire::delta_upload::LANE_HEADER;
 use shared::wire::identity::IdentityOut;
 use shared::wire::names::RollbackIn;
 use shared::wire::rest::FileOut;
@@ -195,13 +198,14 @@ impl Client {
     }
 
     /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta.
-    /// The caller sets the timeout.
+    /// With further `lanes`, it is the first of them. The caller sets the timeout.
     pub(crate) async fn put<T: DeserializeOwned>(
         &self,
         name: &Name,
         push: &PushRequest,
         purpose: Purpose<'_>,
         body: Body,
+        lanes: Vec<Body>,
         size_bytes: Option<u64>,
     ) -> Result<T, ClientError> {
         let path = format!("/names/{}?allow_empty=true", encode(name));
@@ -214,7 +218,26 @@ impl Client {
             Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),
             None => request.header(CONTENT_TYPE, delta_upload::MEDIA_TYPE),
         };
-        self.exchange(request.body(body), Duration::MAX).await?.json()
+        if lanes.is_empty() {
+            return self.exchange(request.body(body), Duration::MAX).await?.json();
+        }
+
+        let id = new_commit_id()?;
+        let first = pin!(self.exchange(request.header(LANE_HEADER, format!("{id}/0")).body(body), Duration::MAX));
+        let others = lanes.into_iter().zip(1..).map(|(body, number): (Body, usize)| {
+            let lane = self.request(Method::PUT, &path).header(CONTENT_TYPE, delta_upload::MEDIA_TYPE);
+            self.exchange(lane.header(LANE_HEADER, format!("{id}/{number}")).body(body), Duration::MAX)
+        });
+        // The first lane has the result, even if another one fails.
+        match select(first, join_all(others)).await {
+            Either::Left((response, _others)) => response?.json(),
+            Either::Right((_ended, first)) => first.await?.json(),
+        }
+    }
+
+    /// Returns whether the server is `localhost`.
+    pub(crate) fn is_local(&self) -> bool {
+        self.endpoint.place.is_localhost()
     }
 
     /// Fails if the server would refuse content with this `hash`, or new content. Servers up to release 0.3.0 cannot

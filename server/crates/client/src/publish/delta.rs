@@ -36,10 +36,14 @@ const MAX_THREADS: usize = 8;
 
 /// The source is hashed before its upload only if it must be read for at least this fraction anyway.
 const HASH_FIRST_DIVISOR: u64 = 4;
+/// A smaller upload ends before further connections have reached their speed.
+const MIN_DIVIDED_BYTES: u64 = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct Delta {
     pub(super) known: Arc<KnownChunks>,
+    /// Whether the body takes several lanes.
+    pub(super) is_divided: bool,
     /// The cache, and the files' stamps from before they were read.
     remembered: Option<(Cache, Listing)>,
     /// Whether the upload ends with the content's hash, which takes a read of every byte. An older server needs it; a
@@ -88,9 +92,10 @@ impl Delta {
         let changed_bytes = size_bytes - unchanged_bytes;
         let is_announced = known.is_prefetched && changed_bytes >= MIN_NEW_BYTES.max(size_bytes / HASH_FIRST_DIVISOR);
         let is_listed = is_announced || known.base_chunks > 0;
+        let is_divided = known.has_lanes && changed_bytes >= MIN_DIVIDED_BYTES;
         let known = Arc::new(known);
         if !is_listed {
-            return Ok(Self { known, remembered, needs_hash, base, is_listed, hash: None, old: None });
+            return Ok(Self { known, is_divided, remembered, needs_hash, base, is_listed, hash: None, old: None });
         }
 
         let base = if is_announced { None } else { base };
@@ -101,7 +106,7 @@ impl Delta {
 
         let mut matches = Matches::default();
         matches.push(Match { to: 0, from: 0, len: size_bytes });
-        Ok(Self { known, remembered, needs_hash, base: Some((manifest, matches)), is_listed, hash, old })
+        Ok(Self { known, is_divided, remembered, needs_hash, base: Some((manifest, matches)), is_listed, hash, old })
     }
 
     /// Passes each part of the body, with the position in the source that it reaches, to `send`. Sends the end record only

@@ -10,6 +10,7 @@ pub(super) struct Fallback(Vec<Feature>);
 
 #[derive(Debug, Clone, Copy)]
 enum Feature {
+    Lanes,
     Patches,
     KnownChunks,
     /// The records that release 0.2.0 lacks.
@@ -25,7 +26,9 @@ impl Fallback {
         // An older host behind the same address has answered, or the cache was wrong.
         let is_malformed = matches!(error, ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. });
 
-        let feature = if (is_conflict || is_malformed) && attempt.base_chunks > 0 {
+        let feature = if is_malformed && attempt.has_lanes {
+            Feature::Lanes
+        } else if (is_conflict || is_malformed) && attempt.base_chunks > 0 {
             Feature::Patches
         } else if is_conflict && attempt.count() > 0 {
             Feature::KnownChunks
@@ -38,14 +41,19 @@ impl Fallback {
         true
     }
 
+    /// Gives up the lanes after any other failure, because a proxy may refuse them in any way.
+    pub(super) fn narrow(&mut self, attempt: &KnownChunks) {
+        self.0.extend(attempt.has_lanes.then_some(Feature::Lanes));
+    }
+
     pub(super) fn limit(&self, known: &mut KnownChunks) {
         for feature in &self.0 {
-            // Patches depend on both other features.
-            known.base_chunks = 0;
             match feature {
-                Feature::Patches => {}
+                Feature::Lanes => known.has_lanes = false,
+                Feature::Patches => known.base_chunks = 0,
                 Feature::KnownChunks => known.forget(),
                 Feature::Extensions => {
+                    known.base_chunks = 0;
                     known.is_extended = false;
                     known.is_prefetched = false;
                 }

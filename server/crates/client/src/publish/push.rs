@@ -43,6 +43,8 @@ use crate::push_request::PushRequest;
 
 /// The path that means standard input or output.
 pub const STDIO: &str = "-";
+/// From this round trip on, Linux's default send buffer keeps one connection below 1 Gbit/s.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(30);
 /// Time for the server to sync and commit a complete upload.
 const COMMIT_TIMEOUT: Duration = Duration::from_mins(10);
 /// Smaller content is uploaded whole, which saves a request.
@@ -257,10 +259,13 @@ impl Session {
         loop {
             let mut delta = None;
             if source.size_bytes() >= MIN_DELTA_BYTES {
+                let mut round_trip = Duration::MAX;
                 if matches!(purpose, Purpose::Publish(_)) {
-                    self.check(prepared).await?;
+                    timed(&mut round_trip, self.check(prepared)).await?;
                 }
-                let mut known = self.retry().run(async || self.client.known_chunks(name).await).await?;
+                let list = async || self.client.known_chunks(name).await;
+                let mut known = timed(&mut round_trip, self.retry().run(list)).await?;
+                known.has_lanes &= round_trip >= LONG_ROUND_TRIP && !self.client.is_local();
                 known.is_prefetched &= matches!(purpose, Purpose::Publish(_));
                 fallback.limit(&mut known);
                 delta = Some(plan_delta(&self.client, prepared, known).await?);
@@ -278,7 +283,12 @@ impl Session {
                 Err(error) if known.as_ref().is_some_and(|known| fallback.advance(known, &error)) => None,
                 Ok(response) if sent.is_complete => Some(response),
                 Ok(_) => return Err(PublishError::Corrupted),
-                Err(error) => recover(error, &mut retry, sent).await?,
+                Err(error) => {
+                    if let Some(known) = &known {
+                        fallback.narrow(known);
+                    }
+                    recover(error, &mut retry, sent).await?
+                }
             };
             if let Some(result) = result {
                 report_sent(sent_bytes, source.size_bytes());
@@ -309,8 +319,8 @@ impl Session {
         let length = delta.is_none().then_some(total);
         let refers = delta.as_ref().is_some_and(|delta| delta.known.count() > 0);
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
-        let Upload { body, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
-        let mut request = pin!(self.client.put(name, request, purpose, body, length));
+        let Upload { body, lanes, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
+        let mut request = pin!(self.client.put(name, request, purpose, body, lanes, length));
         let mut progress = Progress::new("uploading");
         let response = loop {
             let done = sent.borrow_and_update().source_bytes;
@@ -330,6 +340,14 @@ impl Session {
             Err(error) => Err(PublishError::Source(error)),
         }
     }
+}
+
+/// Awaits `request`, and lowers `shortest` to the time that it takes.
+async fn timed<T>(shortest: &mut Duration, request: impl Future<Output = T>) -> T {
+    let started = tokio::time::Instant::now();
+    let result = request.await;
+    *shortest = started.elapsed().min(*shortest);
+    result
 }
 
 /// Refuses a member of a set before anything is uploaded.

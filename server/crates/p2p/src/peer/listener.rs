@@ -26,7 +26,7 @@ use grapevine_net::pki::credentials::Credentials;
 use grapevine_net::pki::enrolment::Application;
 use grapevine_net::rate_limit::RateLimiter;
 use parking_lot::Mutex;
-use shared::wire::content::FIRST_BYTE;
+use shared::wire::content::{EXTRA_FIRST_BYTE, FIRST_BYTE};
 use shared::wire::json_lines::Line;
 use shared::wire::status;
 use tokio::net::{TcpListener, TcpSocket};
@@ -248,7 +248,7 @@ async fn detect_protocol(pending: PendingConnection, detection_context: Detectio
     if first == Some(status::FIRST_BYTE) {
         return fleet.map_or((), |fleet| fleet.accept(connection));
     }
-    if first == Some(FIRST_BYTE) {
+    if matches!(first, Some(FIRST_BYTE | EXTRA_FIRST_BYTE)) {
         return match transfer {
             Some(transfer) => transfer.take(connection),
             None => transfer::decline(connection).await,

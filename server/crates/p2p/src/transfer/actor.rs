@@ -52,6 +52,7 @@ mod cache;
 mod connections;
 mod corruption;
 mod downloads;
+mod extra_connections;
 mod jobs;
 mod maintenance;
 mod placing;
@@ -236,6 +237,7 @@ impl Actor {
                 self.dial(peer, addr);
             }
         }
+        self.adjust_extra_connections(now);
         self.yield_prefetched_space();
         self.plan_if_due(now);
         for (source, message) in self.announcer.due(now) {
@@ -365,7 +367,9 @@ impl Actor {
             Event::Down { source, reason } => {
                 if let Some(link) = self.links.remove(&source) {
                     debug!(peer = %link.peer, reason = explain(&reason), "transfer connection closed");
-                    self.contacts.lost(link.peer, explain(&reason), &mut self.rng);
+                    if link.is_main_to(link.peer) {
+                        self.contacts.lost(link.peer, explain(&reason), &mut self.rng);
+                    }
                     self.announcer.closed(source);
                     self.feed(Input::SourceDown { source });
                     self.request_plan();

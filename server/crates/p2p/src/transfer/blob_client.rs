@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use crate::fault_injection::InjectedFaults;
 use crate::transfer::connecting::{receive_hello, send_hello};
 use crate::transfer::recv_buffer::RecvBuffer;
-use crate::transfer::session::{LinkError, hello};
+use crate::transfer::session::{LinkError, Role, hello};
 
 /// Target size of one chunk request. Below a peer's limit on outstanding bytes.
 const REQUEST_BYTES: u32 = 2 << 20;
@@ -99,8 +99,8 @@ impl BlobClient {
             let mut incoming =
                 RecvBuffer::new(Arc::clone(&bulk), Arc::new(Throttle::default()), InjectedFaults::default());
             let own = hello(credentials.peer(), cluster);
-            send_hello(&own, &bulk).await?;
-            let found = receive_hello(&own, &bulk, &mut incoming, true).await?;
+            send_hello(&own, &bulk, Role::Main).await?;
+            let (found, _) = receive_hello(&own, &bulk, &mut incoming, true).await?;
             Ok::<_, LinkError>((Self { bulk, incoming }, found))
         };
         let (client, found) = match timeout(HELLO_TIMEOUT, opened).await.unwrap_or(Err(LinkError::NoHello)) {

@@ -15,8 +15,8 @@ use shared::content::io::SourceId;
 use shared::ids::PeerId;
 use shared::wire::content::frame::encode;
 use shared::wire::content::{
-    ACCEPTS_ZSTD, ContentHello, ContentMessage, FIRST_BYTE, HAS_LARGE_WINDOW, IS_STORE, SENDS_MOVED_RANGES,
-    SENDS_PATCHES,
+    ACCEPTS_EXTRA_CONNECTIONS, ACCEPTS_ZSTD, ContentHello, ContentMessage, EXTRA_FIRST_BYTE, FIRST_BYTE,
+    HAS_LARGE_WINDOW, IS_STORE, SENDS_MOVED_RANGES, SENDS_PATCHES,
 };
 use shared::wire::zone::ZoneId;
 use tokio::sync::mpsc;
@@ -31,7 +31,7 @@ use crate::transfer::liveness::Liveness;
 use crate::transfer::reader::Reader;
 use crate::transfer::recv_buffer::RecvBuffer;
 use crate::transfer::responder::{RESPONSE_QUEUE, Responder, Response};
-use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, SentRequests};
+use crate::transfer::session::{Event, Link, LinkError, OUTGOING_QUEUE, Role, SentRequests};
 use crate::transfer::writer::Writer;
 use crate::transfer::zoning::Meter;
 
@@ -54,50 +54,49 @@ pub(super) struct Context {
 impl Context {
     /// Dials a peer and runs the connection until it closes. Unless the last one `has_failed`, the first requests to a peer
     /// that its certificate identifies do not wait for its hello.
-    pub(super) async fn dial(self, source: SourceId, peer: PeerId, addr: SocketAddr, has_failed: bool) {
-        let opened = async {
-            let connection = Connection::dial(&addr.into(), &Resolver::System, &self.credentials).await?;
-            connection.keep_alive();
-            let bulk = Arc::new(connection.detach()?.attach()?);
-            send_hello(&self.hello, &bulk).await?;
-            Ok::<_, LinkError>(bulk)
-        };
+    pub(super) async fn dial(self, source: SourceId, peer: PeerId, addr: SocketAddr, role: Role, has_failed: bool) {
         let is_expected = |bulk: &Bulk| bulk.member().is_some_and(|it| it.disagrees(peer, LeafKind::Peer).is_none());
-        match opened.await {
-            Ok(bulk) if is_expected(&bulk) && !has_failed => self.run(source, peer, Some(addr), bulk, None).await,
-            Ok(bulk) => self.serve(source, bulk, Some((peer, addr))).await,
-            Err(error) => drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await),
+        let dialled = (Some(addr), role);
+        let error = match self.open(addr, role).await {
+            Ok(bulk) if is_expected(&bulk) && !has_failed => return self.run(source, peer, dialled, bulk, None).await,
+            Ok(bulk) => match self.greet(&bulk, Some(peer)).await {
+                Ok((_, _, incoming)) => return self.run(source, peer, dialled, bulk, Some(incoming)).await,
+                Err(error) => error,
+            },
+            Err(error) => error,
+        };
+        // Without an extra connection, the peer is still reachable.
+        if role == Role::Main {
+            drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);
         }
+    }
+
+    async fn open(&self, addr: SocketAddr, role: Role) -> Result<Arc<Bulk>, LinkError> {
+        let connection = Connection::dial(&addr.into(), &Resolver::System, &self.credentials).await?;
+        connection.keep_alive();
+        let bulk = Arc::new(connection.detach()?.attach()?);
+        send_hello(&self.hello, &bulk, role).await?;
+        Ok(bulk)
     }
 
     /// Runs an incoming connection until it closes.
     pub(super) async fn accept(self, source: SourceId, connection: Detached) {
         // A connection that cannot be registered with this runtime is closed.
-        if let Ok(bulk) = connection.attach() {
-            self.serve(source, Arc::new(bulk), None).await;
-        }
-    }
-
-    async fn serve(self, source: SourceId, bulk: Arc<Bulk>, dialled: Option<(PeerId, SocketAddr)>) {
-        match (self.greet(&bulk, dialled.map(|(peer, _)| peer)).await, dialled) {
-            (Ok((peer, incoming)), _) => {
-                self.run(source, peer, dialled.map(|(_, addr)| addr), bulk, Some(incoming)).await;
-            }
-            (Err(error), Some((peer, _))) => {
-                drop(self.events.send(Event::DialFailed { peer, reason: explain(&error) }).await);
-            }
-            (Err(_), None) => {}
+        if let Ok(bulk) = connection.attach().map(Arc::new)
+            && let Ok((peer, role, incoming)) = self.greet(&bulk, None).await
+        {
+            self.run(source, peer, (None, role), bulk, Some(incoming)).await;
         }
     }
 
     /// Waits for the remote peer's hello.
-    async fn greet(&self, bulk: &Arc<Bulk>, dialled: Option<PeerId>) -> Result<(PeerId, RecvBuffer), LinkError> {
+    async fn greet(&self, bulk: &Arc<Bulk>, dialled: Option<PeerId>) -> Result<(PeerId, Role, RecvBuffer), LinkError> {
         let mut incoming = RecvBuffer::new(Arc::clone(bulk), Arc::clone(&self.down), self.faults.clone());
         let greeted = timeout(HELLO_TIMEOUT, receive_hello(&self.hello, bulk, &mut incoming, dialled.is_some())).await;
         match greeted.unwrap_or(Err(LinkError::NoHello))? {
             // The address may belong to a different peer by now.
-            peer if dialled.is_some_and(|dialled| dialled != peer) => Err(LinkError::WrongPeer),
-            peer => Ok((peer, incoming)),
+            (peer, _) if dialled.is_some_and(|dialled| dialled != peer) => Err(LinkError::WrongPeer),
+            (peer, role) => Ok((peer, role, incoming)),
         }
     }
 
@@ -107,7 +106,8 @@ impl Context {
         let uplink = &shared.uplink;
         let zstd = if uplink.is_local(peer) { 0 } else { ACCEPTS_ZSTD | SENDS_PATCHES | SENDS_MOVED_RANGES };
         let store = if uplink.is_store_for(self.hello.peer, peer) { IS_STORE } else { 0 };
-        ContentMessage::Features { bits: zstd | store | HAS_LARGE_WINDOW | ZoneId::to_bits(shared.zoning().id()) }
+        let long_links = HAS_LARGE_WINDOW | ACCEPTS_EXTRA_CONNECTIONS;
+        ContentMessage::Features { bits: zstd | store | long_links | ZoneId::to_bits(shared.zoning().id()) }
     }
 
     fn responder(&self, peer: PeerId, bulk: &Bulk, responses: mpsc::Sender<Response>) -> Responder {
@@ -129,7 +129,7 @@ impl Context {
         self,
         source: SourceId,
         peer: PeerId,
-        dialled: Option<SocketAddr>,
+        (dialled, role): (Option<SocketAddr>, Role),
         bulk: Arc<Bulk>,
         incoming: Option<RecvBuffer>,
     ) {
@@ -142,6 +142,7 @@ impl Context {
             peer,
             clearance: bulk.clearance(),
             dialled,
+            role,
             outgoing,
             sent_requests: Arc::clone(&sent_requests),
             abort: abort.clone(),
@@ -173,7 +174,7 @@ impl Context {
         let read = async {
             let incoming = match incoming {
                 Some(incoming) => incoming,
-                None => self.greet(&bulk, Some(peer)).await?.1,
+                None => self.greet(&bulk, Some(peer)).await?.2,
             };
             Ok(Reader { source, incoming, sent_requests, responder, events: self.events.clone() }.run().await)
         };
@@ -188,20 +189,26 @@ impl Context {
 }
 
 /// Begins the handshake of a dialled connection.
-pub(super) async fn send_hello(own: &ContentHello, bulk: &Bulk) -> Result<(), LinkError> {
-    Ok(bulk.write_all(&[&[FIRST_BYTE][..], &encode(&ContentMessage::Hello(own.clone()))?].concat()).await?)
+pub(super) async fn send_hello(own: &ContentHello, bulk: &Bulk, role: Role) -> Result<(), LinkError> {
+    let first_byte = if role == Role::Extra { EXTRA_FIRST_BYTE } else { FIRST_BYTE };
+    Ok(bulk.write_all(&[&[first_byte][..], &encode(&ContentMessage::Hello(own.clone()))?].concat()).await?)
 }
 
-/// Validates the remote peer's hello, answers it unless this side has `dialled`, and returns its ID.
+/// Validates the remote peer's hello, answers it unless this side has `dialled`, and returns its ID and the role that it
+/// has asked for.
 pub(super) async fn receive_hello(
     own: &ContentHello,
     bulk: &Bulk,
     incoming: &mut RecvBuffer,
     dialled: bool,
-) -> Result<PeerId, LinkError> {
+) -> Result<(PeerId, Role), LinkError> {
+    let mut role = Role::Main;
     if !dialled {
         while incoming.buffered().is_empty() {
             incoming.fill(1).await?;
+        }
+        if incoming.first(1) == [EXTRA_FIRST_BYTE] {
+            role = Role::Extra;
         }
         incoming.consume(1);
     }
@@ -219,10 +226,10 @@ pub(super) async fn receive_hello(
     } else if theirs.peer == own.peer {
         LinkError::SelfConnection
     } else if dialled {
-        return Ok(theirs.peer);
+        return Ok((theirs.peer, role));
     } else {
         bulk.write_all(&encode(&ContentMessage::Hello(own.clone()))?).await?;
-        return Ok(theirs.peer);
+        return Ok((theirs.peer, role));
     };
     bulk.write_all(&encode(&ContentMessage::Goodbye { reason: error.to_string() })?).await?;
     Err(error)

@@ -102,6 +102,15 @@ impl Features {
     }
 }
 
+/// What a connection is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The one connection between two peers, over which both download.
+    Main,
+    /// A further connection over a long link. Only the peer that has dialled it downloads.
+    Extra,
+}
+
 /// Handle to a transfer connection. Dropping it closes the connection once queued messages are sent.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -110,6 +119,7 @@ pub(super) struct Link {
     pub(super) clearance: Clearance,
     /// The dialled address, or `None` for an incoming connection.
     pub(super) dialled: Option<SocketAddr>,
+    pub(super) role: Role,
     pub(super) outgoing: mpsc::Sender<ContentMessage>,
     pub(super) sent_requests: Arc<SentRequests>,
     pub(super) abort: CancellationToken,
@@ -124,6 +134,10 @@ pub(super) struct Link {
 }
 
 impl Link {
+    pub(super) fn is_main_to(&self, peer: PeerId) -> bool {
+        self.peer == peer && self.role == Role::Main
+    }
+
     /// Queues a message. Aborts the connection if the queue is full.
     pub(super) fn send(&self, message: ContentMessage) {
         if self.outgoing.try_send(message).is_err() {

@@ -1,6 +1,6 @@
 //! Opens, deduplicates and closes the actor's transfer connections.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tracing::debug;
 use crate::transfer::MAX_INBOUND_CONNECTIONS;
 use crate::transfer::actor::Actor;
 use crate::transfer::events::ContentEvent;
-use crate::transfer::session::Link;
+use crate::transfer::session::{Link, Role};
 
 /// Idle time after which unused outgoing connections are closed.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -29,11 +29,20 @@ pub(super) struct Connections {
     last_source: u64,
     /// When a download was last pending.
     pub(super) busy_at: Instant,
+    /// The main connections beside which extra ones have been dialled, since the downloads began.
+    pub(super) widened: BTreeSet<SourceId>,
+    pub(super) next_widening_at: Instant,
 }
 
 impl Connections {
     pub(super) fn new(now: Instant) -> Self {
-        Self { inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)), last_source: 0, busy_at: now }
+        Self {
+            inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
+            last_source: 0,
+            busy_at: now,
+            widened: BTreeSet::new(),
+            next_widening_at: now,
+        }
     }
 }
 
@@ -46,7 +55,7 @@ impl Actor {
     pub(super) fn dial(&mut self, peer: PeerId, addr: SocketAddr) {
         let source = self.next_source();
         debug!(%peer, %addr, "opening a transfer connection");
-        self.tasks.spawn(self.context.clone().dial(source, peer, addr, self.contacts.has_failed(peer)));
+        self.tasks.spawn(self.context.clone().dial(source, peer, addr, Role::Main, self.contacts.has_failed(peer)));
     }
 
     pub(super) fn send(&mut self, source: SourceId, message: ContentMessage) {
@@ -67,7 +76,7 @@ impl Actor {
 
     pub(super) fn on_neighbour_changed(&mut self, peer: PeerId, addr: Option<SocketAddr>) {
         self.contacts.set_neighbour(peer, addr);
-        if let Some(link) = self.links.values_mut().find(|link| link.peer == peer) {
+        if let Some(link) = self.links.values_mut().find(|link| link.is_main_to(peer)) {
             link.liveness.suspect();
         }
     }
@@ -91,12 +100,16 @@ impl Actor {
     /// the newer of two connections wins, because a peer dials only when it has lost the older one.
     pub(super) fn on_connected(&mut self, source: SourceId, link: Link) {
         let peer = link.peer;
-        debug!(%peer, "transfer connection opened");
+        debug!(%peer, role = ?link.role, "transfer connection opened");
+        if link.role == Role::Extra {
+            return self.on_extra_connected(source, link);
+        }
+
         self.contacts.reached(peer, link.dialled.is_some());
         let dialler = |link: &Link| if link.dialled.is_some() { self.me } else { link.peer };
         let replaces =
             |old: &Link| dialler(&link) <= dialler(old) || old.opened_at + SIMULTANEOUS_WITHIN < link.opened_at;
-        let other = self.links.iter().find(|(_, other)| other.peer == peer);
+        let other = self.links.iter().find(|(_, other)| other.is_main_to(peer));
         if let Some((other, is_better)) = other.map(|(other, old)| (*other, replaces(old))) {
             if !is_better {
                 return link.close("duplicate connection");
@@ -160,5 +173,5 @@ impl Actor {
 
 /// Whether a peer should not be dialled, because it is already connected or the fetcher avoids it.
 pub(super) fn is_excluded(links: &BTreeMap<SourceId, Link>, fetcher: &Fetcher, peer: PeerId) -> bool {
-    links.values().any(|link| link.peer == peer) || fetcher.avoids(peer)
+    links.values().any(|link| link.is_main_to(peer)) || fetcher.avoids(peer)
 }

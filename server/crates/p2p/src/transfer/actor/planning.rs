@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::transfer::actor::Actor;
 use crate::transfer::actor::connections::is_excluded;
+use crate::transfer::session::Role;
 
 /// Minimum time between plans, each of which scans the census once per active download.
 const PLAN_INTERVAL: Duration = Duration::from_millis(50);
@@ -94,7 +95,7 @@ impl Actor {
             |source: SourceId| self.announcer.is_subscribed(source, name) || self.fetcher.is_offered_by(source, name);
         let mut connected = BTreeMap::new();
         let mut nearby_relays = 0;
-        for (source, link) in &self.links {
+        for (source, link) in self.links.iter().filter(|(_, link)| link.role == Role::Main) {
             let is_relay = link.remote_features & IS_STORE == 0 && takes_part(*source);
             let is_passive = link.is_passive || started_at.max(link.opened_at) + INTEREST_TIMEOUT <= now;
             let other = if is_passive { Reach::Passive } else { Reach::Connected };
