@@ -150,12 +150,23 @@ async fn damaged_or_missing_old_version_on_either_side_only_costs_traffic() {
     }
 }
 
-fn chunks(mut content: &[u8]) -> Vec<&[u8]> {
+/// The size of the longest chunk.
+const PADDING_BYTES: usize = 256 << 10;
+
+/// Returns random chunks, and then one of padding. Its end is a boundary whatever follows it, whereas other boundaries
+/// depend on the next byte.
+fn random_chunks(seed: u64, len: usize) -> Vec<Vec<u8>> {
+    let bytes = random_bytes(seed, len);
+    let mut rest = bytes.as_slice();
     let mut chunker = Chunker::default();
     let mut chunks = Vec::new();
-    while !content.is_empty() {
-        chunks.extend(content.split_off(..chunker.push(content).0));
+    while let (len, Some(_)) = chunker.push(rest) {
+        chunks.push(rest.split_off(..len).unwrap().to_vec());
     }
+
+    let mut padding = vec![0; PADDING_BYTES];
+    padding[0] = rest[0];
+    chunks.push(padding);
     chunks
 }
 
@@ -163,23 +174,25 @@ fn chunks(mut content: &[u8]) -> Vec<&[u8]> {
 async fn new_data_does_not_cost_the_edits_beside_it_their_patches() {
     let fleet = Fleet::open(0, &[]);
     let machine = fleet.peer("web", &[]);
-    let mut content = random_bytes(1, 8 * MIB);
-    let old = fleet.upload("app", &content).await;
-    machine.wait_for_file(&old, &content);
+    let mut chunks = random_chunks(1, 8 * MIB);
+    let insertions = [(2, 76), (3, 36), (4, 4)].map(|(seed, at)| (random_chunks(seed, 2 * MIB), at));
+    let edited_chunks = chunks.len() - 1;
+    // The old version has every padding, so that none is downloaded.
+    chunks.extend(insertions.iter().filter_map(|(inserted, _)| inserted.last().cloned()));
+    let old_content = chunks.concat();
+    let old = fleet.upload("app", &old_content).await;
+    machine.wait_for_file(&old, &old_content);
 
-    let old_content = content.clone();
-    content.iter_mut().step_by(MIB / 2).for_each(|byte| *byte = !*byte);
-    for (seed, at) in [(2, 6 * MIB), (3, 3 * MIB), (4, 0)] {
-        content.splice(at..at, random_bytes(seed, 2 * MIB));
+    // No edited chunk touches an insertion. One that did could travel whole, depending on the order of the requests.
+    chunks[..edited_chunks].iter_mut().step_by(8).for_each(|chunk| chunk[1] = !chunk[1]);
+    for (mut inserted, at) in insertions {
+        inserted[0][0] = chunks[at][0];
+        chunks.splice(at..at, inserted);
     }
+    let content = chunks.concat();
     let new = fleet.replace(&old, &content).await;
-    let fetched = machine.wait_for_file(&new, &content);
 
-    // The changed chunks at both ends of an insertion may travel whole, depending on the order of the requests.
-    let old_chunks = chunks(&old_content);
-    let new_chunks = chunks(&content);
-    let changed_runs = new_chunks.split(|chunk| old_chunks.contains(chunk)).map(|run| run.concat().len());
-    let (insertions, edits): (Vec<_>, Vec<_>) = changed_runs.filter(|len| *len > 0).partition(|len| *len > MIB);
-    assert_eq!((insertions.len(), edits.len()), (3, 12));
-    assert!(fetched < insertions.iter().sum::<usize>() + 100 * edits.len(), "{fetched} of {insertions:?}");
+    let new_bytes = content.len() - old_content.len() - 3 * PADDING_BYTES;
+    let fetched = machine.wait_for_file(&new, &content);
+    assert!(fetched < new_bytes + 4096, "{fetched} of {new_bytes}");
 }
