@@ -122,6 +122,20 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn dry_run_takes_lanes_too() {
+        let fleet = Fleet::open(0, &["--allowed-host", "127.0.0.2"]);
+        let workspace = Workspace::new(&fleet);
+        workspace.write("app", "old");
+        workspace.run("push app");
+
+        let link = LongLink::open(0, fleet.port, None).await;
+        workspace.write("app", random_bytes(1, 33 * MIB));
+        workspace.run(&format!("push app --dry-run --url http://{}", link.addr));
+        assert_eq!(link.count("x-delta-lane: "), 4);
+        assert_eq!(link.count("PUT /names/app"), 4, "it fell back to one request");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn large_download_opens_extra_connections_to_its_source() {
         let [port] = free_ports();
         let addr = format!("127.0.0.2:{port}");
