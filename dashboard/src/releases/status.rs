@@ -35,7 +35,8 @@ impl Line {
     }
 
     fn of(facts: &FleetFacts, operation: &Operation, obstacle: Option<String>) -> Self {
-        let halt = operation.halt.as_ref().filter(|_| operation.wait.is_none()).map(|halt| halt.message.clone());
+        let halt =
+            if operation.wait.is_none() { operation.halt.as_ref().map(|halt| halt.message.clone()) } else { None };
         let text = format!("{}: {}", operation.title(facts.has_names()), operation.progress(obstacle.or(halt)));
         Self { tone: operation.level().into(), text: capitalised(&text) }
     }

@@ -91,7 +91,8 @@ pub fn status(release: &ReleaseOut) -> AnyView {
     let is_open = facts.operation.as_ref().is_some_and(|it| it.state <= OperationState::Aborted);
     let runs = Line { tone: Tone::Idle, text: format!("runs {}", facts.describe_runs()) };
 
-    let (first, second) = match (releases::extent_of_abort(release), Line::operation(facts).filter(|_| is_open)) {
+    let operation = if is_open { Line::operation(facts) } else { None };
+    let (first, second) = match (releases::extent_of_abort(release), operation) {
         (Some(extent), Some(operation)) => (Line { tone: Tone::Idle, text: extent }, vec![operation, health]),
         (None, Some(operation)) => (operation, vec![health, runs]),
         (_, None) => (health, vec![runs]),

@@ -78,7 +78,7 @@ pub struct Peer {
     #[arg(long, value_name = "TABLE", value_parser = deploy::service::table, env = "GRAPEVINE_SERVICE",
         hide_env_values = true, help_heading = "Deployments")]
     pub service: Vec<ServiceTable>,
-    /// Take further deployments from the `*.toml` files of this published directory. Whoever can publish it can run
+    /// Take further deployments from the `*.toml` files of this published directory. Anyone who can publish it can run
     /// commands as this peer's user. Requires a cluster with signed updates.
     #[arg(long, value_name = "OWNER/NAME", env = "GRAPEVINE_CONFIG_FROM", help_heading = "Deployments")]
     pub config_from: Option<QualifiedName>,

@@ -41,7 +41,8 @@ fn anchors(page: &Path) -> BTreeSet<String> {
     for heading in prose(page).lines().filter(|line| line.starts_with('#')) {
         let mut slug = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         slug.retain(|c| c.is_alphanumeric() || c == '-' || c == '_');
-        let (mut anchor, mut repeats) = (slug.clone(), 0);
+        let mut anchor = slug.clone();
+        let mut repeats = 0;
         while !anchors.insert(anchor) {
             repeats += 1;
             anchor = format!("{slug}-{repeats}");
@@ -52,7 +53,8 @@ fn anchors(page: &Path) -> BTreeSet<String> {
 
 #[test]
 fn relative_links_and_anchors_resolve() {
-    let (mut checked, mut broken) = (0, Vec::new());
+    let mut checked = 0;
+    let mut broken = Vec::new();
     for page in markdown_files(&root()) {
         let without_code: String = prose(&page).split('`').step_by(2).collect();
         let links = without_code.split("](").skip(1).map(|rest| rest.split([')', ' ']).next().unwrap());

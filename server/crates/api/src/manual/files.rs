@@ -37,7 +37,10 @@ impl File {
     /// Returns the file of the manual that a link in this one leads to.
     pub(super) fn follow(&self, link: &str) -> Option<&'static Self> {
         let target = Url::parse("file:///").and_then(|root| root.join(self.source)?.join(link)).ok()?;
-        let source = target.path().strip_prefix('/').filter(|_| target.scheme() == "file")?;
+        if target.scheme() != "file" {
+            return None;
+        }
+        let source = target.path().strip_prefix('/')?;
         FILES.iter().find(|file| file.source == source)
     }
 }

@@ -144,7 +144,7 @@ fn terms(text: &str) -> Vec<String> {
 
     let mut terms: Vec<String> = Vec::new();
     for word in words.filter(|word| !FILLERS.split(' ').any(|filler| filler == *word)) {
-        let compound = terms.last().filter(|_| PARTICLES.contains(&word)).map(|verb| format!("{verb}{word}"));
+        let compound = if PARTICLES.contains(&word) { terms.last().map(|verb| format!("{verb}{word}")) } else { None };
         terms.push(stem(word).to_owned());
         terms.extend(compound);
     }
