@@ -226,4 +226,18 @@ mod tests {
         );
         assert_eq!(window(80, MAX_OPEN_BYTES), MAX_OPEN_BYTES);
     }
+
+    #[test]
+    fn small_files_do_not_widen_the_window_of_a_slow_link() {
+        let mut source = Source::new(PeerId([1; 32]), Instant::START);
+        source.record_round_trip(Duration::from_millis(80));
+        for second in 0..500 {
+            let start = Instant::START + Duration::from_secs(second);
+            let end = start + Duration::from_millis(110);
+            source.on_request(RequestId(1), 4096, start);
+            source.on_bytes(4096, end);
+            source.end_request(RequestId(1), 0, end);
+        }
+        assert_eq!(source.available_window(), INITIAL_WINDOW);
+    }
 }

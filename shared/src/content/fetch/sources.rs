@@ -153,25 +153,8 @@ impl Fetcher {
 
     /// Puts a source in backoff if it is far slower than the median and others can take over its requests.
     pub(super) fn back_off_if_slow(&mut self, source: SourceId) {
-        // The connections to one peer share its link, and a new one starts slowly, so they count together.
-        let mut by_peer = BTreeMap::<PeerId, u64>::new();
-        for other in self.sources.values() {
-            if let Some(rate) = other.throughput.stable_rate() {
-                *by_peer.entry(other.peer).or_default() += rate;
-            }
-        }
-        let mut rates: Vec<u64> = by_peer.values().copied().collect();
-        rates.sort_unstable();
-        let Some(median) = rates.get(rates.len() / 2) else { return };
-
         let Some(connection) = self.sources.get(&source) else { return };
-        if connection
-            .throughput
-            .stable_rate()
-            .and(by_peer.get(&connection.peer))
-            .is_none_or(|rate| *rate >= median / SLOW_FACTOR)
-            || !self.is_replaceable(source)
-        {
+        if !is_slow(connection, self.sources.values()) || !self.is_replaceable(source) {
             return;
         }
         for request in connection.open.clone() {
@@ -287,5 +270,47 @@ impl Fetcher {
             self.outputs.push_back(Output::Seek { manifest: name });
         }
         self.set_state(name, State::NoSource(reason));
+    }
+}
+
+/// Compares all connections to the peer of `source`, which may share its link, with the median peer's fastest one. With sums
+/// on both sides, four connections to one peer would make an equal peer with one connection slow.
+fn is_slow<'a>(source: &Source, all: impl Iterator<Item = &'a Source>) -> bool {
+    let mut own_rate = 0;
+    let mut fastest = BTreeMap::<PeerId, u64>::new();
+    for (peer, rate) in all.filter_map(|other| Some((other.peer, other.throughput.stable_rate()?))) {
+        own_rate += if peer == source.peer { rate } else { 0 };
+        fastest.entry(peer).and_modify(|fastest| *fastest = rate.max(*fastest)).or_insert(rate);
+    }
+
+    let mut rates: Vec<_> = fastest.into_values().collect();
+    rates.sort_unstable();
+    let median = rates.get(rates.len() / 2);
+    source.throughput.stable_rate().is_some() && median.is_some_and(|median| own_rate < median / SLOW_FACTOR)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn number_of_connections_makes_no_peer_slow() {
+        let first_is_slow = |connections: &[(u8, u32)]| {
+            let measure = |(peer, bytes): &(u8, u32)| {
+                let mut source = Source::new(PeerId([*peer; 32]), Instant::START);
+                source.throughput.start(Instant::START);
+                for second in 1..=4 {
+                    source.on_bytes(*bytes, Instant::START + Duration::from_secs(second));
+                }
+                source
+            };
+            let sources: Vec<_> = connections.iter().map(measure).collect();
+            is_slow(&sources[0], sources.iter())
+        };
+        assert!(first_is_slow(&[(1, 20), (2, 100)]));
+        assert!(!first_is_slow(&[(1, 90), (2, 100), (2, 100), (2, 100), (2, 100)]));
+        assert!(!first_is_slow(&[(1, 20), (1, 20), (1, 20), (1, 20), (2, 100)]));
     }
 }

@@ -51,6 +51,7 @@ impl Throughput {
             self.rate = per_second(self.bytes, now - since);
         }
         self.bytes = 0;
+        self.total_bytes = 0;
     }
 
     /// Returns bytes per second, or 0 if unknown.
@@ -63,6 +64,7 @@ impl Throughput {
         self.bytes
     }
 
+    /// Returns the bytes received since the source was last idle.
     pub(super) fn total_bytes(&self) -> u64 {
         self.total_bytes
     }

@@ -1,6 +1,6 @@
 //! Opens, deduplicates and closes the actor's transfer connections.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +29,8 @@ pub(super) struct Connections {
     last_source: u64,
     /// When a download was last pending.
     pub(super) busy_at: Instant,
-    /// The main connections beside which extra ones have been dialled, since the downloads began.
-    pub(super) widened: BTreeSet<SourceId>,
+    /// The main connections beside which extra ones have been dialled since the downloads began, and when.
+    pub(super) widened: BTreeMap<SourceId, Instant>,
     pub(super) next_widening_at: Instant,
 }
 
@@ -40,7 +40,7 @@ impl Connections {
             inbound_permits: Arc::new(Semaphore::new(MAX_INBOUND_CONNECTIONS)),
             last_source: 0,
             busy_at: now,
-            widened: BTreeSet::new(),
+            widened: BTreeMap::new(),
             next_widening_at: now,
         }
     }

@@ -18,6 +18,8 @@ use crate::transfer::session::{Link, Role};
 const INTERVAL: Duration = Duration::from_millis(50);
 /// More distant sources than this fill a link with their main connections.
 const MAX_WIDENED_SOURCES: usize = 2;
+/// A source that has no extra connection this long after the dials leaves its place to another.
+const DIAL_TIME: Duration = Duration::from_secs(2);
 
 impl Actor {
     pub(super) fn adjust_extra_connections(&mut self, now: Instant) {
@@ -34,21 +36,25 @@ impl Actor {
         }
 
         // Each main connection gets one attempt, or a link that is too slow would be tried again and again.
-        self.connections.widened.retain(|source| !is_idle && self.links.contains_key(source));
-        if !is_idle && self.connections.widened.len() < MAX_WIDENED_SOURCES {
-            self.widen_one();
+        self.connections.widened.retain(|source, _| !is_idle && self.links.contains_key(source));
+        let is_wide = |(source, dialled_at): &(&SourceId, &Instant)| {
+            now < **dialled_at + DIAL_TIME
+                || self.links.get(source).is_some_and(|link| self.count_extra(link.peer, true) > 0)
+        };
+        if !is_idle && self.connections.widened.iter().filter(is_wide).count() < MAX_WIDENED_SOURCES {
+            self.widen_one(now);
         }
     }
 
-    fn widen_one(&mut self) {
+    fn widen_one(&mut self, now: Instant) {
         let mut candidates = self.links.iter().filter(|(source, link)| {
             link.role == Role::Main
                 && link.remote_features & ACCEPTS_EXTRA_CONNECTIONS != 0
-                && !self.connections.widened.contains(source)
+                && !self.connections.widened.contains_key(source)
                 && self.fetcher.parallelism(link.peer) == Parallelism::MayHelp
         });
         let Some((source, link)) = candidates.next() else { return };
-        self.connections.widened.insert(*source);
+        self.connections.widened.insert(*source, now);
 
         let peer = link.peer;
         let Some(addr) =
