@@ -22,6 +22,7 @@ use crate::error::ApiError;
 const BUDGET_BYTES: u32 = 96 << 20;
 const DOWNLOAD_BYTES: u32 = 64 << 20;
 const INSTALL_BYTES: u32 = 32 << 20;
+const LANE_BYTES: u32 = 24 << 20;
 /// Smaller needs never wait, because the limit on connections bounds their sum.
 const UNCOUNTED_BYTES: u64 = 64 << 10;
 /// Well below the minute after which the CLI and nginx give up on a response.
@@ -38,6 +39,8 @@ static BUDGET: Semaphore = Semaphore::const_new(BUDGET_BYTES as usize);
 static DOWNLOADS: Semaphore = Semaphore::const_new(DOWNLOAD_BYTES as usize);
 /// The part of [`DOWNLOADS`] for release files, which anyone can request.
 static INSTALLS: Semaphore = Semaphore::const_new(INSTALL_BYTES as usize);
+/// The part of the budget for the buffers of lanes, which only make an upload faster.
+static LANES: Semaphore = Semaphore::const_new(LANE_BYTES as usize);
 
 /// A share of the budget, which dropping returns.
 #[derive(Debug, Default)]
@@ -70,6 +73,11 @@ pub(crate) async fn reserve_install(bytes: u64) -> Result<Reservation, ApiError>
 /// For a request that has a reservation already. If it waited, such requests could block each other.
 pub(crate) async fn reserve_more(bytes: u64) -> Result<Reservation, ApiError> {
     reserve_within(bytes, Duration::ZERO, &[(&BUDGET, BUDGET_BYTES)]).await
+}
+
+/// Like [`reserve_more`], for the buffers of an upload's lanes.
+pub(crate) async fn reserve_lanes(bytes: u64) -> Option<Reservation> {
+    reserve_within(bytes, Duration::ZERO, &[(&LANES, LANE_BYTES), (&BUDGET, BUDGET_BYTES)]).await.ok()
 }
 
 /// Takes `bytes` from each of `pools`, which come with their sizes.

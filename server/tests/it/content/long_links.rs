@@ -11,8 +11,9 @@ use grapevine_testbed::node::Node;
 use grapevine_testbed::ports::free_ports;
 use parking_lot::Mutex;
 use shared::wire::content::{EXTRA_FIRST_BYTE, MAX_EXTRA_CONNECTIONS};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use shared::wire::delta_upload::{LANE_HEADER, LANES};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -34,9 +35,17 @@ struct LongLink {
     _relay: JoinSet<()>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    None,
+    /// Closes the lane that arrives last. After an earlier refusal, the client might never send the remaining lanes.
+    RefuseLastLane,
+    /// Delivers only the start of what an extra connection is sent, and keeps it open.
+    HangExtra,
+}
+
 impl LongLink {
-    /// Closes a connection on which the client sends `refused`.
-    async fn open(port: u16, target: u16, refused: Option<&'static str>) -> Self {
+    async fn open(port: u16, target: u16, fault: Fault) -> Self {
         let listener = TcpListener::bind(("127.0.0.2", port)).await.unwrap();
         let addr = listener.local_addr().unwrap();
         let all_heads = Arc::<Mutex<Vec<_>>>::default();
@@ -46,27 +55,14 @@ impl LongLink {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
                 let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else { continue };
-                let (from_client, to_client) = client.into_split();
-                let (from_server, to_server) = server.into_split();
-                let heads = Arc::clone(&heads);
-                let mut reads = 0;
-                let inspect = move |data: &[u8]| {
-                    let head = data[..data.len().min(HEAD_BYTES)].to_vec();
-                    let is_allowed = refused.is_none_or(|text| !String::from_utf8_lossy(&head).contains(text));
-                    heads.lock().push((reads, head));
-                    reads += 1;
-                    is_allowed
-                };
-                connections.spawn(async move {
-                    tokio::try_join!(delay(from_client, to_server, inspect), delay(from_server, to_client, |_| true))
-                });
+                connections.spawn(relay_one(client, server, fault, Arc::clone(&heads)));
             }
         });
         Self { addr, heads: all_heads, _relay: relay }
     }
 
     fn count(&self, text: &str) -> usize {
-        self.heads.lock().iter().filter(|(_, head)| String::from_utf8_lossy(head).contains(text)).count()
+        count(&self.heads.lock(), text)
     }
 
     fn extra_connections(&self) -> usize {
@@ -74,8 +70,37 @@ impl LongLink {
     }
 }
 
+fn count(heads: &[Head], text: &str) -> usize {
+    heads.iter().filter(|(_, head)| String::from_utf8_lossy(head).contains(text)).count()
+}
+
+async fn relay_one(client: TcpStream, server: TcpStream, fault: Fault, heads: Arc<Mutex<Vec<Head>>>) -> io::Result<()> {
+    let mut first = [0];
+    client.peek(&mut first).await?;
+    let hangs = fault == Fault::HangExtra && first == [EXTRA_FIRST_BYTE];
+
+    let mut reads = 0;
+    let inspect = move |data: &[u8]| {
+        let head = data[..data.len().min(HEAD_BYTES)].to_vec();
+        let is_lane = String::from_utf8_lossy(&head).contains(LANE_HEADER);
+        let mut heads = heads.lock();
+        heads.push((reads, head));
+        reads += 1;
+
+        let is_refused = fault == Fault::RefuseLastLane && is_lane && count(&heads, LANE_HEADER) == LANES;
+        !is_refused
+    };
+
+    let (from_client, to_client) = client.into_split();
+    let (from_server, to_server) = server.into_split();
+    let (_silent, silence) = tokio::io::duplex(1);
+    let from_server: Box<dyn AsyncRead + Send + Unpin> =
+        if hangs { Box::new(from_server.take(100_000).chain(silence)) } else { Box::new(from_server) };
+    tokio::try_join!(delay(from_client, to_server, inspect), delay(from_server, to_client, |_| true)).map(drop)
+}
+
 async fn delay(
-    mut from: OwnedReadHalf,
+    mut from: impl AsyncRead + Unpin,
     mut to: OwnedWriteHalf,
     mut inspect: impl FnMut(&[u8]) -> bool,
 ) -> io::Result<()> {
@@ -108,39 +133,64 @@ mod slow {
     async fn large_push_takes_four_lanes_or_does_without_them() {
         let fleet = Fleet::open(0, &["--allowed-host", "127.0.0.2"]);
         let workspace = Workspace::new(&fleet);
-        for (seed, size_mib, refused, lanes) in [(1, 2, None, 0), (2, 33, None, 4), (3, 33, Some("/2\r\n"), 4)] {
-            let link = LongLink::open(0, fleet.port, refused).await;
+        for (seed, size_mib, fault, lanes) in
+            [(1, 2, Fault::None, 0), (2, 33, Fault::None, 4), (3, 33, Fault::RefuseLastLane, 4)]
+        {
+            let link = LongLink::open(0, fleet.port, fault).await;
             let content = random_bytes(seed, size_mib * MIB);
             workspace.write("app", &content);
             workspace.run(&format!("push app --url http://{}", link.addr));
 
-            assert_eq!(link.count("x-delta-lane: "), lanes, "{seed}");
-            assert_eq!(link.count("PUT /names/app"), lanes.max(1) + usize::from(refused.is_some()), "{seed}");
+            assert_eq!(link.count(LANE_HEADER), lanes, "{seed}");
+            assert_eq!(link.count("PUT /names/app"), lanes.max(1) + usize::from(fault != Fault::None), "{seed}");
             workspace.run("pull app copy");
             assert!(fs::read(workspace.path("copy")).unwrap() == content, "the stored content of {seed} differs");
         }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn dry_run_takes_lanes_too() {
+    async fn dry_run_and_set_take_lanes_too() {
         let fleet = Fleet::open(0, &["--allowed-host", "127.0.0.2"]);
         let workspace = Workspace::new(&fleet);
         workspace.write("app", "old");
         workspace.run("push app");
+        workspace.write("key", "old");
+        workspace.run("push key");
+        let deploy = ["app", "key"]
+            .map(|name| format!("alice/{name}={}", workspace.path("live").with_extension(name).display()));
+        let service = format!("{{ name = 'shop', health = 'true', policy = {{ soak = '0s' }}, deploy = {deploy:?} }}");
+        let _machine = fleet.new_machine("web").flags(&["--service", &service]).start().await;
+        workspace.run("status --wait 1m");
 
-        let link = LongLink::open(0, fleet.port, None).await;
+        let link = LongLink::open(0, fleet.port, Fault::None).await;
         workspace.write("app", random_bytes(1, 33 * MIB));
         workspace.run(&format!("push app --dry-run --url http://{}", link.addr));
-        assert_eq!(link.count("x-delta-lane: "), 4);
+        assert_eq!(link.count(LANE_HEADER), 4);
         assert_eq!(link.count("PUT /names/app"), 4, "it fell back to one request");
+
+        workspace.write("key", "new");
+        workspace.run(&format!("push app --with key=key --wait 1m --url http://{}", link.addr));
+        assert_eq!(link.count(LANE_HEADER), 8);
+        assert_eq!(link.count("PUT /names/app"), 8, "it fell back to one request");
+        workspace.run("pull app copy");
+        assert!(fs::read(workspace.path("copy")).unwrap() == random_bytes(1, 33 * MIB));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn large_download_opens_extra_connections_to_its_source() {
+        download(Fault::None).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn hanging_extra_connections_do_not_stall_the_download() {
+        download(Fault::HangExtra).await;
+    }
+
+    async fn download(fault: Fault) {
         let [port] = free_ports();
         let addr = format!("127.0.0.2:{port}");
         let fleet = Fleet::open(0, &["--advertise", &addr]);
-        let link = LongLink::open(port, fleet.server.port, None).await;
+        let link = LongLink::open(port, fleet.server.port, fault).await;
         let peer = Node::peer(tempfile::tempdir().unwrap(), "far", &["--peer", &addr]);
 
         // Each download times a round trip, and the shortest one counts.

@@ -64,8 +64,8 @@ pub(crate) async fn receive(
     body: Body,
 ) -> Result<(StagedBlob, Option<Announcement>), ApiError> {
     let known_bytes = memory::known_chunks_bytes(state, name).await?;
-    let _memory =
-        memory::reserve(memory::UPLOAD_BYTES + RECORD_BYTES + known_bytes + lanes::memory_bytes(headers)).await?;
+    let _memory = memory::reserve(memory::UPLOAD_BYTES + RECORD_BYTES + known_bytes).await?;
+    let _lane_memory = lanes::reserve(headers).await?;
     let blob = state.store.receive_delta(name, state.config.max_upload_bytes).await?;
     let mut assembly = Assembly {
         state,

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream, Bytes};
+use axum::http::header::CONTENT_LENGTH;
 use axum::http::{HeaderMap, HeaderName};
 use bytes::{Buf as _, BytesMut};
 use futures_util::{StreamExt as _, stream};
@@ -19,9 +20,14 @@ use tokio::time::timeout;
 use crate::error::ApiError;
 use crate::extract::raw;
 use crate::headers::single_value::single;
+use crate::memory::{self, Reservation};
 
-/// How long a lane waits for the others, which a load balancer may have sent to another host.
+/// How long a streamed lane waits for the others. If a proxy has refused them, this one may hold the client's only slot there,
+/// so it must end well before the client stops retrying.
 const MEETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a lane with a length. A buffering proxy passes each on only once it is complete, so on a slow link they
+/// arrive seconds apart, and a refusal would waste the whole upload.
+const BUFFERED_MEETING_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_ID_BYTES: usize = 64;
 const HEAD_BYTES: usize = 17;
 /// The kernel widens a connection's window only as it is read. If only the lane with the next block were read, the lanes
@@ -73,7 +79,8 @@ pub(crate) async fn join(name: &QualifiedName, headers: &HeaderMap, body: Body) 
         return Err(invalid());
     }
     let mut arrived = meeting.arrived.subscribe();
-    if timeout(MEETING_TIMEOUT, arrived.wait_for(|count| *count == LANES)).await.is_err() {
+    let limit = if headers.contains_key(CONTENT_LENGTH) { BUFFERED_MEETING_TIMEOUT } else { MEETING_TIMEOUT };
+    if timeout(limit, arrived.wait_for(|count| *count == LANES)).await.is_err() {
         return Err(ApiError::BadRequest(
             "the other lanes of the upload have not arrived; send it as one request".to_owned(),
         ));
@@ -88,9 +95,11 @@ pub(crate) async fn join(name: &QualifiedName, headers: &HeaderMap, body: Body) 
     Ok(None)
 }
 
-/// Returns the memory that reading the body of [`join`] takes.
-pub(crate) fn memory_bytes(headers: &HeaderMap) -> u64 {
-    if headers.contains_key(LANE_HEADER) { BUFFERS_BYTES } else { 0 }
+/// Reserves the memory that reading the body of [`join`] takes. A client answers the refusal with a single request.
+pub(crate) async fn reserve(headers: &HeaderMap) -> Result<Reservation, ApiError> {
+    let bytes = if headers.contains_key(LANE_HEADER) { BUFFERS_BYTES } else { 0 };
+    let refusal = || ApiError::BadRequest("too many uploads have lanes; send this one as one request".to_owned());
+    memory::reserve_lanes(bytes).await.ok_or_else(refusal)
 }
 
 fn parse(header: &str) -> Option<(&str, usize)> {
@@ -246,6 +255,29 @@ mod tests {
         for second in [short, vec![BLOCK_TAG, 0], block(1, ""), block(0, "a"), vec![0; 20], Vec::new()] {
             let lanes = [block(0, "a"), second.clone(), block(2, "c"), block(3, "d")].map(|it| ("ci/a", it));
             assert!(upload("damaged", &lanes).await[0].is_err(), "{second:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_three_uploads_at_once_get_memory_for_lanes() {
+        let headers = HeaderMap::from_iter([(HeaderName::from_static(LANE_HEADER), "a/0".parse().unwrap())]);
+        let mut held = join_all([(); 3].map(|()| reserve(&headers))).await;
+        assert!(held.iter().all(Result::is_ok));
+        assert!(matches!(reserve(&headers).await, Err(ApiError::BadRequest(_))));
+        assert!(reserve(&HeaderMap::new()).await.is_ok());
+
+        held.pop();
+        assert!(reserve(&headers).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lone_lane_waits_long_only_behind_a_buffering_proxy() {
+        for (framing, value, seconds) in [("transfer-encoding", "chunked", 5), ("content-length", "0", 30)] {
+            let headers = [(LANE_HEADER, "lone/0"), ("content-type", MEDIA_TYPE), (framing, value)];
+            let headers = headers.map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
+            let start = tokio::time::Instant::now();
+            join(&"ci/a".parse().unwrap(), &HeaderMap::from_iter(headers), Body::empty()).await.unwrap_err();
+            assert_eq!(start.elapsed().as_secs(), seconds);
         }
     }
 

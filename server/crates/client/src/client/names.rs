@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select, try_join_all};
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::rollout::rollback::Goal;
@@ -35,6 +35,9 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// For a request that may first have to fetch a version from the bucket.
 const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// How long the first lane of an upload may take to report a refusal that has ended another lane.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
@@ -228,10 +231,15 @@ impl Client {
             let lane = self.request(Method::PUT, &path).header(CONTENT_TYPE, delta_upload::MEDIA_TYPE);
             self.exchange(lane.header(LANE_HEADER, format!("{id}/{number}")).body(body), Duration::MAX)
         });
-        // The first lane has the result, even if another one fails.
-        match select(first, join_all(others)).await {
+        match select(first, try_join_all(others)).await {
             Either::Left((response, _others)) => response?.json(),
-            Either::Right((_ended, first)) => first.await?.json(),
+            Either::Right((Ok(_), first)) => first.await?.json(),
+            // The server's refusal of the upload also ends the other lanes, and the first lane has the reason. Without one,
+            // a proxy has refused this lane, and the others would send the rest in vain.
+            Either::Right((Err(error), first)) => {
+                let interrupted = |_| ClientError::Interrupted(self.endpoint.place.clone(), error.to_string());
+                timeout(REFUSAL_TIMEOUT, first).await.map_err(interrupted)??.json()
+            }
         }
     }
 

@@ -50,7 +50,7 @@ pub(super) struct Sent {
 /// The body stays incomplete unless the whole source was read without a change, so the server commits nothing else.
 /// Without a `delta`, the source must be small enough to be held in memory.
 pub(super) fn start(source: Arc<Source>, delta: Option<Delta>, mut keys: KeySearch) -> Upload {
-    let is_divided = delta.as_ref().is_some_and(|delta| delta.is_divided);
+    let is_divided = delta.as_ref().is_some_and(|delta| delta.known.has_lanes);
     let (parts, queue) = mpsc::channel(QUEUED_PARTS);
     let (progress, sent) = watch::channel(Sent::default());
     let token = CancellationToken::new();

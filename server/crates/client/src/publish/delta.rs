@@ -42,8 +42,6 @@ const MIN_DIVIDED_BYTES: u64 = 32 << 20;
 #[derive(Debug)]
 pub(super) struct Delta {
     pub(super) known: Arc<KnownChunks>,
-    /// Whether the body takes several lanes.
-    pub(super) is_divided: bool,
     /// The cache, and the files' stamps from before they were read.
     remembered: Option<(Cache, Listing)>,
     /// Whether the upload ends with the content's hash, which takes a read of every byte. An older server needs it; a
@@ -76,7 +74,7 @@ impl Delta {
         source: &Source,
         runtime: &Handle,
         (client, name): (Client, Name),
-        known: KnownChunks,
+        mut known: KnownChunks,
         cache: Option<Cache>,
         is_rescan: bool,
         mut keys: KeySearch,
@@ -87,15 +85,19 @@ impl Delta {
         let remembered = cache.map(|cache| (cache, source.contents().listing()));
         let base = index.map(|index| (source.contents().matches(&index), index)).map(|(all, it)| (it.manifest, all));
 
-        let matches = base.iter().flat_map(|(_, matches)| matches.as_slice());
-        let unchanged_bytes = if known.count() > 0 { matches.map(|found| found.len).sum() } else { 0 };
+        let unchanged_bytes = base.as_ref().map_or(0, |(manifest, matches)| {
+            // The cache may come from a dry run, whose chunks the server has not kept.
+            let chunks = (0..manifest.chunks()).filter_map(|number| manifest.chunk(number));
+            let stored_bytes = chunks.filter(|it| known.contains(it.hash)).map(|it| u64::from(it.len_bytes)).sum();
+            matches.as_slice().iter().map(|found| found.len).sum::<u64>().min(stored_bytes)
+        });
         let changed_bytes = size_bytes - unchanged_bytes;
         let is_announced = known.is_prefetched && changed_bytes >= MIN_NEW_BYTES.max(size_bytes / HASH_FIRST_DIVISOR);
         let is_listed = is_announced || known.base_chunks > 0;
-        let is_divided = known.has_lanes && changed_bytes >= MIN_DIVIDED_BYTES;
+        known.has_lanes &= changed_bytes >= MIN_DIVIDED_BYTES;
         let known = Arc::new(known);
         if !is_listed {
-            return Ok(Self { known, is_divided, remembered, needs_hash, base, is_listed, hash: None, old: None });
+            return Ok(Self { known, remembered, needs_hash, base, is_listed, hash: None, old: None });
         }
 
         let base = if is_announced { None } else { base };
@@ -106,7 +108,7 @@ impl Delta {
 
         let mut matches = Matches::default();
         matches.push(Match { to: 0, from: 0, len: size_bytes });
-        Ok(Self { known, is_divided, remembered, needs_hash, base: Some((manifest, matches)), is_listed, hash, old })
+        Ok(Self { known, remembered, needs_hash, base: Some((manifest, matches)), is_listed, hash, old })
     }
 
     /// Passes each part of the body, with the position in the source that it reaches, to `send`. Sends the end record only

@@ -395,8 +395,14 @@ fn unexpected_version(Prepared { name, request, .. }: &Prepared, latest: u64) ->
 fn report_sent(sent_bytes: u64, size_bytes: u64) {
     if size_bytes >= MIN_DELTA_BYTES {
         // Standard error may be closed.
-        drop(writeln!(io::stderr(), "uploaded {} of {}", bytes(sent_bytes), bytes(size_bytes)));
+        drop(writeln!(io::stderr(), "{}", describe_sent(sent_bytes, size_bytes)));
     }
+}
+
+fn describe_sent(sent_bytes: u64, size_bytes: u64) -> String {
+    // The framing of a single attempt adds far less.
+    let repeats = if sent_bytes > size_bytes + size_bytes / 100 { ", counting repeated attempts" } else { "" };
+    format!("uploaded {} of {}{repeats}", bytes(sent_bytes), bytes(size_bytes))
 }
 
 fn refuse_kind_change(latest: &FileOut, source: &Source) -> Result<(), PublishError> {
@@ -445,3 +451,14 @@ fn spool(mut input: impl Read) -> Result<NamedTempFile, TreeError> {
 
 #[doc(hidden)]
 pub use crate::released::push::*;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upload_beyond_the_size_is_explained() {
+        assert_eq!(describe_sent(100_100_000, 100_000_000), "uploaded 100 MB of 100 MB");
+        assert_eq!(describe_sent(108_000_000, 100_000_000), "uploaded 108 MB of 100 MB, counting repeated attempts");
+    }
+}
