@@ -86,8 +86,10 @@ mod slow {
         let modified = || workspace.path("live/large/a").metadata().unwrap().modified().unwrap();
         let first_time = modified();
         let outliving = File::options().write(true).open(workspace.path("live/d0/f0")).unwrap();
+        let first_spare = wait_for_spare(&workspace).await.metadata().unwrap();
         workspace.write("live/d1/f20", "a local edit");
         push_change(&workspace, "2");
+        assert_eq!(workspace.path("live").metadata().unwrap().ino(), first_spare.ino());
         for text in ["3", "4", "5"] {
             wait_for_spare(&workspace).await;
             let written = peer.process().io_bytes()[1];
@@ -99,6 +101,13 @@ mod slow {
             assert!(has_one_link_each(&workspace.path(".live.releases")) && modified() == first_time);
         }
         peer.process().wait_for_log("1 file that the machine had added or modified: d1/f20");
+
+        let useless = File::open(wait_for_spare(&workspace).await).unwrap();
+        fs::remove_dir_all(workspace.path("site")).unwrap();
+        workspace.write("site/other", random_bytes(9, LARGE));
+        push_change(&workspace, "6");
+        assert_ne!(workspace.path("live").metadata().unwrap().ino(), useless.metadata().unwrap().ino());
+        eventually("the unused spare is deleted", async || useless.metadata().unwrap().nlink() == 0).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

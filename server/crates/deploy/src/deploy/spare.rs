@@ -87,7 +87,10 @@ impl Releases {
             let needed = Space { bytes: size_bytes.saturating_mul(copies), inodes: entries as u64 * copies };
             is_large
                 && room.check(self.path(), needed).is_ok()
-                && previous.is_some_and(|it| spare::is_worthwhile(&live.index.listing, &live.dir, &self.dir(&it)))
+                && match previous {
+                    Some(previous) => spare::is_worthwhile(&live.index.listing, &live.dir, &self.dir(&previous)),
+                    None => has_no_main_file(live.index.listing.entries().map(|it| it.entry.size_bytes())),
+                }
         };
         let has_content = |goal: &Goal| live.as_ref().is_some_and(|live| live.index.manifest.content() == goal.content);
         let goal =
@@ -143,6 +146,25 @@ impl Releases {
     }
 }
 
+/// Guesses whether the first update will keep most of the data. It is likely to change a file that is most of the release.
+fn has_no_main_file(sizes: impl Iterator<Item = u64>) -> bool {
+    let (largest, total) = sizes.fold((0, 0), |(largest, total), size| (size.max(largest), total + size));
+    largest <= total / 2
+}
+
 fn unpacked_at(release: &Path) -> Option<SystemTime> {
     [false, true].into_iter().find_map(|is_private| index_path(release, is_private).metadata().ok()?.modified().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_release_that_is_mostly_one_file_gets_no_spare() {
+        let gets_spare = |sizes: &[u64]| has_no_main_file(sizes.iter().copied());
+        assert!(!gets_spare(&[0, 100]));
+        assert!(!gets_spare(&[30, 100, 30]));
+        assert!(gets_spare(&[60, 100, 60]));
+    }
 }

@@ -98,8 +98,10 @@ impl Releases {
             attributes,
         };
         let path = self.dir(&release);
+        // Emptying a spare would only delay a version that changes nearly every file. It is pruned after the swap.
+        let is_similar = plan.cost().reused_bytes >= plan.cost().written_bytes / 10;
         let spare = self.lock_spare();
-        if base.as_ref().is_none_or(|base| fs::rename(spare_path(base), &path).is_err()) {
+        if base.as_ref().filter(|_| is_similar).is_none_or(|base| fs::rename(spare_path(base), &path).is_err()) {
             create_private(&path)?;
         }
         drop(spare);
