@@ -75,7 +75,7 @@ pub(crate) async fn reserve_more(bytes: u64) -> Result<Reservation, ApiError> {
     reserve_within(bytes, Duration::ZERO, &[(&BUDGET, BUDGET_BYTES)]).await
 }
 
-/// Like [`reserve_more`], for the buffers of an upload's lanes.
+/// Reserves the buffers of an upload's lanes. It never waits, because the upload also works without lanes.
 pub(crate) async fn reserve_lanes(bytes: u64) -> Option<Reservation> {
     reserve_within(bytes, Duration::ZERO, &[(&LANES, LANE_BYTES), (&BUDGET, BUDGET_BYTES)]).await.ok()
 }

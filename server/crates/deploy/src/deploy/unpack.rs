@@ -101,7 +101,11 @@ impl Releases {
         // Emptying a spare would only delay a version that changes nearly every file. It is pruned after the swap.
         let is_similar = plan.cost().reused_bytes >= plan.cost().written_bytes / 10;
         let spare = self.lock_spare();
-        if base.as_ref().filter(|_| is_similar).is_none_or(|base| fs::rename(spare_path(base), &path).is_err()) {
+        let took_spare = match &base {
+            Some(base) if is_similar => fs::rename(spare_path(base), &path).is_ok(),
+            _ => false,
+        };
+        if !took_spare {
             create_private(&path)?;
         }
         drop(spare);
