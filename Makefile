@@ -45,7 +45,7 @@ dev: ## serve the dashboard with live reload, proxying to a running server (inst
 lint: ## check formatting, and run clippy and shellcheck
 	@scripts/lint.sh
 
-check: lint ## lint, then run the API guard and the library tests, which need no browser or server
+check: lint ## lint, then run the library tests, which need no browser or server
 	@scripts/test-setup.sh --runner
 	@scripts/test-run.sh --workspace --exclude web --no-default-features --tests -E 'not (binary_id(server::it) | binary_id(shared::it) | test(shared_store))'
 

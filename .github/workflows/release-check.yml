@@ -11,7 +11,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [deny, advisories, without-released, oldest-rust, macos, dashboard, compat, packages]
+        part: [deny, advisories, oldest-rust, macos, dashboard, compat, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The package test needs Debian, and boots systemd in namespaces.

@@ -80,9 +80,6 @@ pub fn next_query(header: &str) -> Option<&str> {
     Some(query)
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::api::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

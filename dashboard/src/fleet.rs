@@ -116,9 +116,6 @@ fn fold_unicode(text: &str) -> String {
     text.to_lowercase().to_uppercase().to_lowercase().nfc().collect()
 }
 
-#[doc(hidden)]
-pub use crate::released::fleet::*;
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -28,9 +28,6 @@ pub fn has_step_left(taken: &[usize], thread: usize) -> bool {
     taken.iter().filter(|taken| **taken == thread).count() < 2
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::interleavings::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

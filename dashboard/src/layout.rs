@@ -178,6 +178,3 @@ fn sine(turn: f64) -> f64 {
 fn cosine(turn: f64) -> f64 {
     sine((turn + 0.25).fract())
 }
-
-#[doc(hidden)]
-pub use crate::released::layout::*;

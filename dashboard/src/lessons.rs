@@ -287,9 +287,6 @@ fn count(overview: &Overview, state: PeerState) -> usize {
     overview.peers.values().filter(|view| view.state == state).count()
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::lessons::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::{FileId, Version};

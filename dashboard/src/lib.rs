@@ -16,7 +16,6 @@ pub mod model;
 pub mod playback;
 #[doc(hidden)] // internal
 pub mod problems;
-mod released;
 #[doc(hidden)] // internal
 pub mod releases;
 pub mod replay;
@@ -27,6 +26,3 @@ pub mod timeline;
 pub mod topology;
 #[cfg(feature = "views")]
 pub mod views;
-
-#[doc(hidden)]
-pub use crate::released::aliases::root::*;

@@ -392,9 +392,6 @@ pub(crate) fn is_isolated(overview: &Overview, peer: &PeerId) -> bool {
     overview.faults.values().any(|fault| isolates(fault) && fault.peers.contains(peer))
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::model::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::{FileId, Version};

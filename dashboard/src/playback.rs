@@ -22,6 +22,3 @@ pub trait Playback {
     /// Pass a fresh model after [`Playback::rewind`]. See [`Model::apply`] for `is_visible`.
     fn tell(&mut self, model: &mut Model, watched: bool) -> bool;
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::playback::*;

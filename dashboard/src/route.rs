@@ -199,11 +199,6 @@ impl View {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::route::*;
-#[doc(hidden)]
-pub use crate::released::route::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -332,9 +332,6 @@ fn min_hops(peers: usize) -> u32 {
     hops
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::simulation::*;
-
 #[cfg(test)]
 mod tests {
     use shared::sim::outcome::simulate;

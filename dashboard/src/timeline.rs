@@ -2,9 +2,6 @@
 
 pub use grapevine_control::trace::timeline::Timeline;
 
-#[doc(hidden)]
-pub use crate::released::aliases::timeline::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::{PeerId, Version};

@@ -195,9 +195,6 @@ fn percent(view: &FileView, copy: Option<&CopyView>) -> u64 {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::topology::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::{FileId, Version};

@@ -43,6 +43,3 @@ pub(crate) fn render(view: impl RenderHtml) -> String {
     }
     view.to_html().replace("<!>", "")
 }
-
-#[doc(hidden)]
-pub use crate::released::views::*;

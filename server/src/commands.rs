@@ -387,6 +387,3 @@ fn start_scrub(flags: &ContentFlags, data_dir: &Path, blobs: &SharedBlobs, store
 fn check_exposure(host: IpAddr, is_allowed: bool) -> Result<(), BadInput> {
     if host.is_loopback() || is_allowed { Ok(()) } else { Err(BadInput::Exposed(host)) }
 }
-
-#[doc(hidden)]
-pub use crate::released::commands::*;

@@ -501,8 +501,5 @@ fn is_secret(command: &Command, flag: &str) -> bool {
         || command.get_subcommands().any(|child| is_secret(child, flag))
 }
 
-#[doc(hidden)]
-pub use crate::released::config::*;
-
 #[cfg(test)]
 mod tests;

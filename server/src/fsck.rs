@@ -374,6 +374,3 @@ fn files_in(dir: &Path) -> Result<Vec<PathBuf>, BlobError> {
     paths.sort();
     Ok(paths)
 }
-
-#[doc(hidden)]
-pub use crate::released::fsck::*;

@@ -10,7 +10,3 @@ pub mod fsck;
 pub mod init;
 pub mod logging;
 pub mod output;
-mod released;
-
-#[doc(hidden)]
-pub use crate::released::paths::*;

@@ -61,6 +61,3 @@ pub fn print_problem(refusal: Option<&ClientError>, detail: String, is_bad_input
         drop(grapevine_client::publish::print::json(&problem, &mut io::stdout()));
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::output::*;

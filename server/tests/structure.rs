@@ -32,8 +32,7 @@ fn assert_none(problem: &str, violates: impl Fn(&str, &str) -> bool) {
 fn paths_after(prefix: &str, code: &str) -> Vec<String> {
     let path =
         |text: &str| text.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').next().unwrap().to_owned();
-    // Keeping a released item's path is no dependency on it.
-    let is_import = |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with(RELEASED_PATHS);
+    let is_import = |line: &&str| !line.trim_start().starts_with("//");
     let code: String = code.lines().filter(is_import).collect();
     let mut paths = Vec::new();
     for rest in code.split(prefix).skip(1) {
@@ -118,7 +117,6 @@ fn serialised_types_are_in_wire() {
     let allowed = [
         "shared/src/wire",
         "server/crates/control/src/wire",
-        "shared/src/released",
         "shared/src/ids",
         "shared/src/hybrid_clock",
         "shared/src/sim/",
@@ -134,16 +132,4 @@ fn serialised_types_are_in_wire() {
 #[test]
 fn every_file_has_a_module_comment() {
     assert_none("missing `//!` header", |_, code| !code.starts_with("//! "));
-}
-
-/// The line with which a module keeps the paths of released items.
-const RELEASED_PATHS: &str = "pub use crate::released::";
-
-/// `scripts/check-released.sh` compiles the product without these lines, which also finds uses through the kept paths.
-#[test]
-fn product_code_does_not_import_a_released_module() {
-    assert_none("a `released` module is imported", |path, code| {
-        let is_product = path.contains("/src/") && !path.contains("/src/released") && !path.contains("/api-guard/");
-        is_product && !paths_after("released::", code).is_empty()
-    });
 }

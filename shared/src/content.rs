@@ -30,6 +30,3 @@ pub mod sharing;
 pub mod swarm;
 #[doc(hidden)] // internal
 pub mod tree_index;
-
-#[doc(hidden)]
-pub use crate::released::aliases::content::*;

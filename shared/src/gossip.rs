@@ -66,6 +66,3 @@ pub mod stats;
 pub mod tree_link;
 pub mod trust;
 pub mod updates;
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip::*;

@@ -52,9 +52,6 @@ impl Clock {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::hybrid_clock::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,11 +11,7 @@ pub mod format;
 pub mod gossip;
 pub mod hybrid_clock;
 pub mod ids;
-mod released;
 pub mod rng;
 pub mod sim;
 pub mod time;
 pub mod wire;
-
-#[doc(hidden)]
-pub use crate::released::aliases::root::*;

@@ -13,6 +13,3 @@ pub mod queue;
 pub mod report;
 pub mod scenario;
 pub mod world;
-
-#[doc(hidden)]
-pub use crate::released::aliases::sim::*;

@@ -56,6 +56,3 @@ pub mod stream;
 pub mod update;
 #[doc(hidden)]
 pub mod zone;
-
-#[doc(hidden)]
-pub use crate::released::aliases::wire::*;

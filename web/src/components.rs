@@ -19,6 +19,3 @@ pub(crate) mod row_order;
 pub mod shell_commands;
 pub mod upload;
 pub mod user_switch;
-
-#[doc(hidden)]
-pub use crate::released::aliases::components::*;

@@ -12,13 +12,9 @@ mod lookups;
 pub mod pages;
 pub mod recent_frames;
 pub mod refetch;
-mod released;
 pub mod rest;
 pub mod server_url;
 pub mod session;
 pub mod socket;
 pub mod tasks;
 pub mod user;
-
-#[doc(hidden)]
-pub use crate::released::aliases::root::*;

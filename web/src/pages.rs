@@ -20,6 +20,3 @@ mod rollback;
 pub mod simulator;
 pub mod time;
 pub mod uploads;
-
-#[doc(hidden)]
-pub use crate::released::aliases::pages::*;

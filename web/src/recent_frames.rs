@@ -45,6 +45,3 @@ pub(crate) fn age_s(time: &str) -> u64 {
 pub(crate) fn remaining_s(time: &str) -> u64 {
     ((js_sys::Date::parse(time) - js_sys::Date::now()) / 1000.0).ceil() as u64
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::recent_frames::*;

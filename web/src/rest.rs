@@ -219,8 +219,3 @@ pub(crate) fn save_url(url: &str, name: &str) -> Result<(), RestError> {
     link.click();
     Ok(())
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::rest::*;
-#[doc(hidden)]
-pub use crate::released::rest::*;

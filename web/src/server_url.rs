@@ -17,6 +17,3 @@ pub fn fragment() -> String {
     let hash = web_sys::window().and_then(|window| window.location().hash().ok()).unwrap_or_default();
     js_sys::decode_uri_component(&hash).map_or(hash, Into::into)
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::server_url::*;

@@ -412,6 +412,3 @@ fn is_typing() -> bool {
     let focused = window().and_then(|window| window.document()).and_then(|document| document.active_element());
     focused.is_some_and(|element| matches!(element.tag_name().as_str(), "INPUT" | "SELECT" | "TEXTAREA"))
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::session::*;

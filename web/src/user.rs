@@ -118,6 +118,3 @@ pub fn parse_user(text: &str) -> Option<UserId> {
 fn storage() -> Option<Storage> {
     web_sys::window()?.local_storage().ok().flatten()
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::user::*;

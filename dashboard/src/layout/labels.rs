@@ -407,9 +407,6 @@ fn shorten(name: &str, limit: usize) -> String {
     name.chars().take(limit - tail - 1).chain(['…']).chain(name.chars().skip(length - tail)).collect()
 }
 
-#[doc(hidden)]
-pub use crate::released::labels::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -459,9 +459,6 @@ impl Scene {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::layout_scene::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -119,9 +119,6 @@ pub fn step_category(step: &LabStep) -> &'static str {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::model_lab::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -265,9 +265,6 @@ pub fn reach_summary(reach: &Reach) -> String {
     std::iter::once(all).chain(others).collect::<Vec<_>>().join(", ")
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::model_trace::*;
-
 #[cfg(test)]
 mod tests {
     use shared::wire::event::{Audience, Entry, Event, PeerState};

@@ -152,9 +152,6 @@ impl SpeedMeter {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::model_upload::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -78,9 +78,6 @@ pub fn histogram(layers: &[(&str, Vec<usize>)]) -> AnyView {
     list(layers.iter().enumerate().map(layer))
 }
 
-#[doc(hidden)]
-pub use crate::released::events::*;
-
 #[cfg(test)]
 mod tests {
     use shared::wire::event::Event;

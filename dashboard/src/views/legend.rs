@@ -49,6 +49,3 @@ fn paths(shape: Status, (whole, half): (&'static str, &'static str)) -> (String,
     };
     (outline.to_owned(), fill)
 }
-
-#[doc(hidden)]
-pub use crate::released::legend::*;

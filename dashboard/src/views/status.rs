@@ -134,9 +134,6 @@ pub fn ledger(model: &Model) -> String {
     counts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }
 
-#[doc(hidden)]
-pub use crate::released::status::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::{FileId, Version};

@@ -69,9 +69,6 @@ pub fn unavailable_notice(model: &Model, ripple: &Ripple) -> &'static str {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::trace::*;
-
 #[cfg(test)]
 mod tests {
     use shared::wire::fleet::RolloutState::{Done, Failed, Fetching};

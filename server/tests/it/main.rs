@@ -69,7 +69,6 @@ mod reachability;
 mod receipts;
 mod recovery;
 mod release_events;
-mod released_paths;
 mod releases;
 mod schema;
 mod scoped_tokens;

@@ -123,9 +123,6 @@ fn index(word_index: u32) -> usize {
     usize::try_from(word_index).unwrap_or(usize::MAX)
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::content_bitset::*;
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

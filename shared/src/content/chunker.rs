@@ -168,9 +168,6 @@ fn gear(table: &[u64; 256], byte: u8) -> u64 {
     table[usize::from(byte)]
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::content_chunker::*;
-
 #[cfg(test)]
 mod tests {
     use std::iter::from_fn;

@@ -45,9 +45,6 @@ pub(crate) fn byte_range(leaves: Run, chunk_bytes: usize) -> Range<usize> {
     at(leaves.first)..at(leaves.end())
 }
 
-#[doc(hidden)]
-pub use crate::released::delta::*;
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

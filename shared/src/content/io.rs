@@ -201,6 +201,3 @@ pub enum SourceFault {
     #[error("the peer did not respond in time")]
     Silent,
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::content_io::*;

@@ -210,9 +210,6 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(usize::try_from(u32::from_be_bytes(*len)).ok()?)
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::content_manifest::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -64,9 +64,6 @@ fn is_page_boundary(chunk: &Chunk) -> bool {
     u16::from_be_bytes([a, b]).leading_zeros() >= PAGE_END_BITS
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::content_manifest_builder::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -43,9 +43,6 @@ pub fn rewrite_loopback(message: &PeerMessage) -> Option<PeerMessage> {
     (rewritten != *message).then_some(rewritten)
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_address_scope::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

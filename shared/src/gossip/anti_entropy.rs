@@ -204,9 +204,6 @@ pub fn on_request(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt:
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_anti_entropy::*;
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

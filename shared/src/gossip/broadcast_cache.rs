@@ -82,9 +82,6 @@ impl BroadcastCache {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_broadcast_cache::*;
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -269,6 +269,3 @@ fn reachable<'a>(
     }
     reached.iter().filter_map(|id| by_short_id.get(id).map(|record| record.peer)).collect()
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_census::*;

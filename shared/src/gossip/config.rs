@@ -282,6 +282,3 @@ impl Default for Limits {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_config::*;

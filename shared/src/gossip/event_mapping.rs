@@ -196,9 +196,6 @@ impl EventMapper {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_event_mapping::*;
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

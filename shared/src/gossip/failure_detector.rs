@@ -130,9 +130,6 @@ impl FailureDetector {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_failure_detector::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -267,6 +267,3 @@ impl<T: Entry> FromIterator<T> for FingerprintTree<T> {
         tree
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_fingerprint_tree::*;

@@ -257,6 +257,3 @@ impl Gap {
         Some(announcer)
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_graft_timers::*;

@@ -210,9 +210,6 @@ pub fn turn(dialled: Option<Dialled>, purpose: Purpose) -> Turn {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_handshake::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -48,6 +48,3 @@ impl DecayingMax {
         self.largest / 2_u32.checked_pow(seconds).unwrap_or(u32::MAX)
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_latency::*;

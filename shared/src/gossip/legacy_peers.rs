@@ -388,9 +388,6 @@ impl Session {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_legacy_peers::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -219,9 +219,6 @@ fn local_partner_status(link: LinkId, rt: &Runtime) -> Partner {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_liveness::*;
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;

@@ -214,9 +214,6 @@ impl Membership {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_membership::*;
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;

@@ -73,9 +73,6 @@ impl ReconcileSchedule {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_reconcile_schedule::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -131,9 +131,6 @@ impl RootElection {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_root_election::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -182,9 +182,6 @@ impl SourceState {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_sequence_tracker::*;
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

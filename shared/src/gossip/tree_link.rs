@@ -277,9 +277,6 @@ impl Branch {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_tree_link::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

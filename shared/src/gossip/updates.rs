@@ -297,9 +297,6 @@ pub fn clear_clock_skew(rt: &mut Runtime) {
     rt.event(NodeEvent::ClocksAgree);
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_updates::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -88,6 +88,3 @@ impl EventLog {
         self.events.push(SimEvent::Happened(Entry { seq: self.seq, at_ms, event }));
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::sim_event_log::*;

@@ -65,6 +65,3 @@ pub fn file_id(number: u32) -> Option<FileId> {
 pub fn peer_id(host: usize) -> PeerId {
     PeerId(*blake3::hash(&u64::try_from(host).unwrap_or(u64::MAX).to_be_bytes()).as_bytes())
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::sim_host::*;

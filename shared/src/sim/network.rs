@@ -136,6 +136,3 @@ impl Connections {
 fn index_of(link: LinkId) -> Option<usize> {
     usize::try_from(link.0.checked_sub(1)?).ok()
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::sim_network::*;

@@ -240,6 +240,3 @@ fn float(number: u64) -> f64 {
 fn count(number: usize) -> f64 {
     float(u64::try_from(number).unwrap_or(u64::MAX))
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::sim_report::*;

@@ -291,6 +291,3 @@ fn churn(script: &mut Script) {
         script.now += Duration::from_millis(200);
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::sim_scenario::*;

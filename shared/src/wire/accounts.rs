@@ -110,6 +110,3 @@ impl fmt::Debug for NewTokenOut {
         f.write_str("NewTokenOut")
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::accounts::*;

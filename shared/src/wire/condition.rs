@@ -220,9 +220,6 @@ impl fmt::Display for Condition {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::wire_condition::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

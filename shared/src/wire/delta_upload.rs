@@ -180,9 +180,6 @@ impl Decoder {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::delta_upload::*;
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

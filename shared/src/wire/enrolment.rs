@@ -250,6 +250,3 @@ pub fn write(value: &impl Serialize) -> Result<Vec<u8>, postcard::Error> {
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
     postcard::from_bytes(bytes)
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::wire_enrolment::*;

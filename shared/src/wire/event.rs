@@ -348,9 +348,6 @@ impl fmt::Display for PartState {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::wire_event::*;
-
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;

@@ -163,9 +163,6 @@ impl LinkImpairment {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::wire_fault::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

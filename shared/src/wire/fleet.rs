@@ -182,6 +182,3 @@ impl fmt::Display for RolloutCounts {
         others.iter().filter(|(count, _)| *count > 0).try_for_each(|(count, state)| write!(f, ", {count} {state}"))
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::fleet::*;

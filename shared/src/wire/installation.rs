@@ -31,6 +31,3 @@ pub struct LoggedChange {
     pub owner: UserId,
     pub shared_with: Vec<UserId>,
 }
-
-#[doc(hidden)]
-pub use crate::released::installation::*;

@@ -32,6 +32,3 @@ pub enum EntryKind {
     File,
     Symlink,
 }
-
-#[doc(hidden)]
-pub use crate::released::names::*;

@@ -198,9 +198,6 @@ impl Overview {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::wire_overview::*;
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;

@@ -260,9 +260,6 @@ pub struct RepublishOut {
     pub versions: u64,
 }
 
-#[doc(hidden)]
-pub use crate::released::rest::*;
-
 #[cfg(test)]
 mod tests {
     use utoipa::PartialSchema;

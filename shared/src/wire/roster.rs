@@ -28,6 +28,3 @@ pub struct Timing {
     pub committed_ms: Option<u64>,
     pub arrival: Arrival,
 }
-
-#[doc(hidden)]
-pub use crate::released::roster::*;

@@ -349,6 +349,3 @@ pub fn paginate(files: impl IntoIterator<Item = FileReport>) -> impl Iterator<It
         Some(page)
     })
 }
-
-#[doc(hidden)]
-pub use crate::released::status::*;

@@ -75,6 +75,3 @@ impl StreamFrame {
         Self::Snapshot { format: VERSION, began_ms: 0, missed: 0, overview: Box::new(overview) }
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::wire_stream::*;

@@ -370,6 +370,3 @@ fn curl_lines(api: &str, user: &UserId, file: &FileOut) -> Vec<String> {
     }
     lines
 }
-
-#[doc(hidden)]
-pub use crate::released::file_row::*;

@@ -73,6 +73,3 @@ fn document() -> Option<Document> {
 pub(crate) fn soon(id: &'static str) {
     leptos::prelude::request_animation_frame(|| by_id(id).iter().for_each(focus_without_scroll));
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::components_focus::*;

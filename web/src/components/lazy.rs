@@ -53,6 +53,3 @@ pub fn Later(session: Session, is_shown: Flag, fetch: Loader) -> impl IntoView {
         })
     })
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::components_lazy::*;

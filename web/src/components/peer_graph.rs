@@ -386,6 +386,3 @@ fn count(length: usize) -> u64 {
 fn round_pixels(pixels: f64) -> u32 {
     pixels.round().max(1.0) as u32
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::components_peer_graph::*;

@@ -121,6 +121,3 @@ pub(crate) fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<Strin
         PeerState::Origin | PeerState::Remote | PeerState::Unknown => Vec::new(),
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::peer_row::*;

@@ -154,6 +154,3 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Opti
         </div>
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::playback_screen::*;

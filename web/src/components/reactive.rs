@@ -104,6 +104,3 @@ pub(crate) fn keyed<T: PartialEq + Send + Sync + 'static>(
 fn list(each: Box<dyn Fn() -> Vec<Row> + Send>) -> AnyView {
     view! { <For each=each key=|row| row.key.clone() children=|row| (row.make)() /> }.into_any()
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::components_reactive::*;

@@ -197,6 +197,3 @@ fn phase_status(phase: &UploadPhase, size: u64) -> impl IntoView + use<> {
     let role = failed.then_some("alert");
     view! { <span class="muted" class:error=failed role=role>{label}</span> }
 }
-
-#[doc(hidden)]
-pub use crate::released::upload::*;

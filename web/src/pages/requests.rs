@@ -106,6 +106,3 @@ impl Default for RequestScope {
         Self::new()
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::pages_requests::*;

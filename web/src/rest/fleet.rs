@@ -76,6 +76,3 @@ pub(crate) async fn failed_deliveries() -> Result<Vec<DeliveryOut>, RestError> {
 pub(crate) async fn deliveries(query: &str) -> Result<Page<DeliveryOut>, RestError> {
     ApiRequest::without_user("GET", &format!("/rollouts?{query}")).page().await
 }
-
-#[doc(hidden)]
-pub use crate::released::fleet::*;

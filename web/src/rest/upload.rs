@@ -164,8 +164,3 @@ fn outcome(xhr: &XmlHttpRequest) -> Progress {
 pub fn byte_count(count: f64) -> u64 {
     count as u64
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::rest_upload::*;
-#[doc(hidden)]
-pub use crate::released::rest_upload::*;

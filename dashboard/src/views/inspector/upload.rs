@@ -45,9 +45,6 @@ fn unfinished(machines: &[DeliveryMachine]) -> AnyView {
     list(unfinished.take(MAX_UNFINISHED).map(item).chain(more))
 }
 
-#[doc(hidden)]
-pub use crate::released::upload::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::PeerId;

@@ -26,7 +26,6 @@ mod probe;
 pub mod public_url;
 mod publishing;
 mod readiness;
-mod released;
 mod rollout_view;
 pub mod routes;
 mod schemas;
@@ -370,9 +369,6 @@ fn file_id(text: &str) -> Result<FileId, ApiError> {
 fn file_cursor(after: Option<&str>) -> Result<Option<FileId>, ApiError> {
     after.map(file_id).transpose().map_err(|_not_an_id| ApiError::Invalid("`after` must be a file ID".to_owned()))
 }
-
-#[doc(hidden)]
-pub use crate::released::router::*;
 
 #[cfg(test)]
 mod tests {

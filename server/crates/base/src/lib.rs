@@ -24,7 +24,6 @@ pub mod patch_savings;
 pub mod paths;
 pub mod pem;
 pub mod private_file;
-mod released;
 pub mod rlimit;
 pub mod run_as;
 pub mod secret;

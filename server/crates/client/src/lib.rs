@@ -16,7 +16,6 @@ pub mod proxy;
 pub mod publish;
 #[doc(hidden)] // internal
 pub mod push_request;
-mod released;
 mod report;
 pub mod republish;
 pub mod request;

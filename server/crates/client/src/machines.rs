@@ -235,6 +235,3 @@ fn notes(machine: &MachineOut) -> String {
     let drain = machine.drain.as_ref().map(|drain| drain.state.word());
     hold.as_deref().into_iter().chain(drain).chain(conditions).chain(properties).collect::<Vec<_>>().join(", ")
 }
-
-#[doc(hidden)]
-pub use crate::released::machines::*;

@@ -98,6 +98,3 @@ impl Session {
 fn warn(message: &str) {
     drop(writeln!(io::stderr(), "grapevine: warning: {}", printable(message)));
 }
-
-#[doc(hidden)]
-pub use crate::released::publish::*;

@@ -43,6 +43,3 @@ impl From<ClientError> for RequestError {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::request::*;

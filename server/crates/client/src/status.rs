@@ -160,6 +160,3 @@ async fn latest_deliveries(client: &Client, accept_legacy: bool) -> Result<Vec<D
     }
     Ok(deliveries)
 }
-
-#[doc(hidden)]
-pub use crate::released::status::*;

@@ -258,9 +258,6 @@ fn print_json(text: &str, out: &mut impl Write) -> io::Result<()> {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::watch::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

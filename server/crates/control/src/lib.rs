@@ -7,7 +7,6 @@
 pub mod demo;
 pub mod notify;
 pub mod publish_rules;
-mod released;
 pub mod rollout;
 pub mod trace;
 pub mod wire;

@@ -6,7 +6,6 @@
 pub mod deploy;
 pub mod export;
 pub mod hook;
-mod released;
 pub mod results;
 mod root;
 mod stored_blob;

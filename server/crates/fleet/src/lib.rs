@@ -15,7 +15,6 @@ mod machine;
 mod names;
 #[doc(hidden)] // internal
 pub mod orders;
-mod released;
 mod rollout_driver;
 mod roster;
 pub mod session;

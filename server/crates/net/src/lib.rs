@@ -5,5 +5,4 @@ pub mod dial;
 pub mod peer_client;
 pub mod pki;
 pub mod rate_limit;
-mod released;
 pub mod tls;

@@ -540,6 +540,3 @@ fn save(dir: &Path, file: &str, bytes: &[u8]) -> Result<(), ClusterError> {
     let written = private_file::create_dir(&dir.join(DIR)).and_then(|()| private_file::write(&path, bytes));
     written.map_err(|error| ClusterError::File(path, error))
 }
-
-#[doc(hidden)]
-pub use crate::released::pki::*;

@@ -4,11 +4,7 @@ mod deploy_feed;
 pub mod fault_injection;
 mod fleet_feed;
 pub mod peer;
-mod released;
 pub mod repair;
 pub mod resigning;
 pub mod supervisor;
 pub mod transfer;
-
-#[doc(hidden)]
-pub use crate::released::root::*;

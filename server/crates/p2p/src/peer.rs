@@ -295,6 +295,3 @@ fn run(mut actor: Box<Actor>, tasks: Tasks) -> Result<(PeerHandle, Option<Downlo
     let actor = tasks.spawn(actor.run(inbox));
     Ok((PeerHandle { id, addr, commands, tasks, actor, transfer, reporter: None, tracker: None, stored }, downloads))
 }
-
-#[doc(hidden)]
-pub use crate::released::peer::*;

@@ -151,6 +151,3 @@ impl Transfer {
         &self.mailbox
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::transfer::*;

@@ -6,6 +6,5 @@ mod message_body;
 pub mod outbox_depth;
 pub mod queue_monitor;
 pub mod relay;
-mod released;
 #[doc(hidden)] // internal
 pub mod services;

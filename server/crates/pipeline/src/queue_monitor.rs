@@ -343,6 +343,3 @@ impl QueueMonitor {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::queue_monitor::*;

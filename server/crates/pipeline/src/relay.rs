@@ -294,6 +294,3 @@ async fn changed(changes: &mut watch::Receiver<u64>) {
         std::future::pending::<()>().await;
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::relay::*;

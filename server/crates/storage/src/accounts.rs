@@ -449,9 +449,6 @@ fn change_file<T>(
     Ok(changed)
 }
 
-#[doc(hidden)]
-pub use crate::released::accounts::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

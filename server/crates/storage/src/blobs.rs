@@ -348,9 +348,6 @@ fn sync_dir(dir: &Path) -> Result<(), BlobError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(BlobError::io("sync the blob directory"))
 }
 
-#[doc(hidden)]
-pub use crate::released::content::*;
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

@@ -449,6 +449,3 @@ fn lock_if_owner(
     metadata::lock_file(connection, file)?;
     latest_if_owner(connection, file, user, precondition)
 }
-
-#[doc(hidden)]
-pub use crate::released::store::*;

@@ -9,7 +9,6 @@ pub mod direct;
 mod error;
 pub mod exclude;
 pub mod pack;
-mod released;
 pub mod remove;
 pub mod sparse;
 pub mod unpack;

@@ -125,9 +125,6 @@ impl ActiveFetch {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_anti_entropy_fetch::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -37,9 +37,6 @@ pub fn is_from_younger_duplicate(record: &Record, rt: &Runtime) -> bool {
     incarnation > rt.life && !record.left && !rt.leaving
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_handshake_duplicate_identity::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

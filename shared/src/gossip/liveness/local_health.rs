@@ -38,6 +38,3 @@ impl LocalHealth {
         u16::try_from(share.min(1000)).unwrap_or(1000)
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_liveness_local_health::*;

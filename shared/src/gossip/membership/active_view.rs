@@ -66,9 +66,6 @@ fn newest(candidates: Vec<LinkId>, links: &Links) -> Option<LinkId> {
     candidates.into_iter().max_by_key(|id| links.get(*id).map(|link| link.opened))
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_membership_active_view::*;
-
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;

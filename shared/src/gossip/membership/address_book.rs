@@ -314,9 +314,6 @@ impl Counts {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_membership_address_book::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

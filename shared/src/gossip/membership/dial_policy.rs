@@ -396,9 +396,6 @@ impl Contacts {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_membership_dial_policy::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

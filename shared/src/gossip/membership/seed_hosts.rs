@@ -90,6 +90,3 @@ impl SeedHosts {
         self.known.values().filter(|name| name.dialling.is_some_and(|purpose| purpose != Purpose::Probe)).count()
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_membership_seed_hosts::*;

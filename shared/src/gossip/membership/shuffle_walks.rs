@@ -59,9 +59,6 @@ impl ShuffleWalks {
     }
 }
 
-#[doc(hidden)]
-pub use crate::released::aliases::gossip_membership_shuffle_walks::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

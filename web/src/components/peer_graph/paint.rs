@@ -430,6 +430,3 @@ impl Painter<'_> {
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::aliases::components_peer_graph_paint::*;

@@ -78,9 +78,6 @@ fn date(headers: &HeaderMap, name: &HeaderName) -> Option<u64> {
     Some(date.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }
 
-#[doc(hidden)]
-pub use crate::released::preconditions::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

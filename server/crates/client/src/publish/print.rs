@@ -177,6 +177,3 @@ fn time(file: &FileOut) -> String {
 fn whole_seconds(time: &str) -> String {
     time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }
-
-#[doc(hidden)]
-pub use crate::released::print::*;

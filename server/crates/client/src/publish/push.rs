@@ -449,9 +449,6 @@ fn spool(mut input: impl Read) -> Result<NamedTempFile, TreeError> {
     copied.map_err(TreeError::io("copy the input to", &std::env::temp_dir()))
 }
 
-#[doc(hidden)]
-pub use crate::released::push::*;
-
 #[cfg(test)]
 mod tests {
     use super::*;

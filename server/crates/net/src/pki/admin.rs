@@ -232,6 +232,3 @@ pub(super) fn lock_current_ca(dir: &Path) -> Result<(Authority, PathBuf, File), 
         Ok((authority, cluster_dir, guard))
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::admin::*;

@@ -209,9 +209,6 @@ fn uncovered(certificate: &CertificateDer<'_>, names: &[String]) -> Option<Strin
     (!missing.is_empty()).then(|| missing.join(", "))
 }
 
-#[doc(hidden)]
-pub use crate::released::self_signed::*;
-
 #[cfg(test)]
 mod tests {
     use std::iter;

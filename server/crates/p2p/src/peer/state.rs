@@ -292,9 +292,6 @@ async fn commit(db: &Db, batch: Arc<Batch>) -> Result<(), DbError> {
     written.await
 }
 
-#[doc(hidden)]
-pub use crate::released::state::*;
-
 #[cfg(test)]
 mod tests {
     use shared::ids::PeerId;

@@ -57,6 +57,3 @@ pub(crate) fn start(
         token.run_until_cancelled(Box::pin(both)).await;
     })
 }
-
-#[doc(hidden)]
-pub use crate::released::status::*;

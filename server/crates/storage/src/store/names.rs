@@ -154,6 +154,3 @@ impl StoreInner {
         Ok(local.is_some() || search::last_stamp_named(connection, name)? >= Some(foreign.stamp))
     }
 }
-
-#[doc(hidden)]
-pub use crate::released::names::*;

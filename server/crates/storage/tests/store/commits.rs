@@ -219,19 +219,3 @@ pub(crate) async fn check_agrees_with_the_commit(backend: &impl Backend) {
     assert!(matches!(store.check_commit(impossible(), None).await, Err(CommitError::NoMachine)));
     assert!(!backend.has_blob(hash(b"new")));
 }
-
-pub(crate) async fn released_methods_commit(backend: &impl Backend) {
-    let store = backend.open().await;
-    let create =
-        async || store.create(user("alice"), new_content(&store, "a", b"one").await, Some("k".to_owned())).await;
-    let first = create().await.unwrap();
-    assert!(!first.is_repeated && create().await.unwrap().is_repeated);
-    let id = first.file.id;
-    let replaced =
-        store.replace(id.clone(), user("alice"), if_version(1), new_content(&store, "a", b"two").await).await;
-    assert_eq!(replaced.unwrap().version, Version(2));
-    let published = store.publish(name("a"), Precondition::ANY, false, new_content(&store, "a", b"two").await).await;
-    assert_eq!(published.unwrap().change, None);
-    let back = store.roll_back(id, user("alice"), if_version(2), Version(1)).await.unwrap();
-    assert_eq!((back.change, back.file.content), (Some(ChangeKind::Updated), Some(hash(b"one"))));
-}

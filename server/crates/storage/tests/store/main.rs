@@ -60,7 +60,6 @@ async fn check_contract<P: Backend>() {
     commits::name_with_a_policy_keeps_its_file(&P::new()).await;
     commits::key_replays_every_outcome(&P::new()).await;
     commits::check_agrees_with_the_commit(&P::new()).await;
-    commits::released_methods_commit(&P::new()).await;
     failed_precondition_changes_nothing(&P::new()).await;
     one_concurrent_replace_wins(&P::new()).await;
     delete_publishes_a_tombstone(&P::new()).await;
