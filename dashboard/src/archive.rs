@@ -24,7 +24,6 @@ struct Node<F> {
 }
 
 /// The paths that a user should know about before a folder is published.
-#[doc(hidden)] // internal
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Remarks {
     /// Symlinks and directories without files, which come from the latest version.
@@ -80,7 +79,6 @@ impl<F> Tree<F> {
 
     /// Takes what a browser cannot see from the entries of the `latest` version, which are in archive order: modes,
     /// symlinks and directories without files. Those in a directory that has been removed stay removed.
-    #[doc(hidden)] // internal
     pub fn inherit(&mut self, latest: &[EntryOut]) -> Remarks {
         let files = latest.iter().filter(|entry| entry.kind == EntryKind::File);
         let filled: BTreeSet<_> =

@@ -18,7 +18,6 @@ pub(crate) const RECONNECTING: &str = "reconnecting";
 
 /// Shows holds and drains as conditions, and adds what only the event stream knows: undelivered changes, and machines that
 /// are reconnecting.
-#[doc(hidden)]
 pub fn annotated(model: &Model, mut machines: Vec<MachineOut>) -> Vec<MachineOut> {
     let held_up = model.held_up_changes();
     for machine in &mut machines {
@@ -60,7 +59,6 @@ pub(crate) fn is_in_zone(machine: &MachineOut, zone: &str) -> bool {
 
 /// Returns the machines in `state` and `zone` whose name, address, version or ID matches `search`, with problems first. An
 /// empty `zone` means any. A search such as `role=db,env=prod` finds the machines with those labels.
-#[doc(hidden)] // internal
 pub fn matching<'a>(
     all: &'a [MachineOut],
     search: &str,
@@ -89,7 +87,6 @@ pub fn matching<'a>(
 }
 
 /// Returns the machines whose name or state matches `search`, the most urgent state first.
-#[doc(hidden)] // internal
 pub fn matching_delivery_rows<'a>(delivery: &'a DeliveryOut, search: &str) -> Vec<&'a DeliveryMachine> {
     let search = fold(search.trim());
     let is_match =

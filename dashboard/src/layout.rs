@@ -6,13 +6,11 @@
 pub mod axis;
 mod frame;
 pub mod labels;
-#[doc(hidden)] // internal
 pub mod overlay;
 pub mod scene;
 pub mod status;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)] // internal
 pub mod zones;
 
 use std::f64::consts::TAU;
@@ -39,7 +37,6 @@ impl Point {
     }
 
     /// Returns the point at `fraction` of the straight line to `other`.
-    #[doc(hidden)] // internal
     #[must_use]
     pub fn towards(self, other: Self, fraction: f64) -> Self {
         Self { x: self.x + (other.x - self.x) * fraction, y: self.y + (other.y - self.y) * fraction }

@@ -14,9 +14,7 @@ pub mod layout;
 pub mod lessons;
 pub mod model;
 pub mod playback;
-#[doc(hidden)] // internal
 pub mod problems;
-#[doc(hidden)] // internal
 pub mod releases;
 pub mod replay;
 pub mod route;

@@ -3,7 +3,6 @@
 pub mod connection;
 pub mod headline;
 pub mod lab;
-#[doc(hidden)]
 pub mod lag;
 mod presence;
 mod releases;
@@ -271,7 +270,6 @@ impl Model {
     }
 
     /// Returns the names of a peer's neighbours, in display order.
-    #[doc(hidden)] // internal
     pub fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
         let mut labels = SmallMap::<(Vec<u8>, String), ()>::new();
         for label in view.neighbours.iter().map(|peer| self.peer_label(peer)) {

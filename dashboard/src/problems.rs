@@ -1,4 +1,4 @@
-//! Lists everything that needs an operator, each once, with its reason and the way to its remedy. Internal.
+//! Lists everything that needs an operator, each once, with its reason and the way to its remedy.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Puts the state of a deployed name into words, and divides its machines into stages. Internal.
+//! Puts the state of a deployed name into words, and divides its machines into stages.
 
 pub mod blockage;
 pub mod history;

@@ -91,12 +91,10 @@ pub fn rollout(file: &FileId) -> String {
 pub const RELEASES: &str = "#releases";
 
 /// URL fragment of the list of problems, which is part of the Releases view's code.
-#[doc(hidden)] // internal
 pub const PROBLEMS: &str = "#problems";
 const SERVICES: &str = "#services";
 
 /// Returns the URL fragment of a service's page.
-#[doc(hidden)] // internal
 pub fn service(name: &str) -> String {
     format!("{SERVICES}/{name}")
 }
@@ -107,11 +105,8 @@ pub enum ReleasesRoute {
     List,
     Name(FileId),
     /// The same page by `OWNER/NAME`.
-    #[doc(hidden)] // internal
     Named(String),
-    #[doc(hidden)] // internal
     Problems,
-    #[doc(hidden)] // internal
     Service(String),
 }
 
@@ -144,13 +139,11 @@ pub fn machines_in(state: Option<MachineState>) -> String {
 const ZONE: &str = "&zone=";
 
 /// Like [`machines_in`], for one zone. An empty `zone` means all.
-#[doc(hidden)] // internal
 pub fn machines_in_zone(state: Option<MachineState>, zone: &str) -> String {
     [machines_in(state).as_str(), if zone.is_empty() { "" } else { ZONE }, zone].concat()
 }
 
 /// Splits the zone, which may be empty, from a URL fragment.
-#[doc(hidden)] // internal
 pub fn split_zone(fragment: &str) -> (&str, &str) {
     fragment.split_once(ZONE).unwrap_or((fragment, ""))
 }

@@ -3,23 +3,17 @@
 //! Each function renders plain data and reads no signals. `web` calls them from reactive closures, and Leptos patches
 //! the existing DOM nodes with the result. They return `AnyView` because deeply nested view types compile slowly.
 
-#[doc(hidden)] // internal
 pub mod delivery;
-#[doc(hidden)] // internal
 pub mod diff;
 pub mod directory;
 pub mod events;
-#[doc(hidden)] // internal
 pub mod facts;
 pub mod inspector;
 pub mod lab;
 pub mod legend;
-#[doc(hidden)] // internal
 pub mod releases;
 pub mod replication;
-#[doc(hidden)] // internal
 pub mod roster;
-#[doc(hidden)] // internal
 pub mod service;
 pub mod simulation;
 pub mod status;

@@ -1,4 +1,4 @@
-//! The command line: commands, flags, defaults, environment variables and validation. Internal.
+//! The command line: commands, flags, defaults, environment variables and validation.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -186,7 +186,6 @@ fn port_in_use_hint(error: &std::io::Error) -> &'static str {
 ///
 /// # Errors
 /// Returns [`BadInput`] for usage and configuration errors, and other error types for runtime failures.
-#[doc(hidden)] // internal
 pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> {
     if let Some(dir) = command.administered_dir() {
         data_dir::act_as_owner(dir)?;

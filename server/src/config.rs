@@ -53,7 +53,6 @@ const RESTRICTIONS: [(&str, &str, &str); 7] = [
 const TOP_LEVEL_READER: &str = "fsck";
 
 /// What the arguments, the environment and the configuration file ask for.
-#[doc(hidden)] // internal
 #[derive(Debug)]
 pub struct Invocation {
     pub cli: Cli,
@@ -94,7 +93,6 @@ pub enum ConfigError {
 ///
 /// # Errors
 /// Fails if any source is invalid or the user requested help.
-#[doc(hidden)] // internal
 pub fn load(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
@@ -103,7 +101,6 @@ pub fn load(
 }
 
 /// Like [`load`], for the start of this process. A peer's deployments may wait for users and programs that are late.
-#[doc(hidden)] // internal
 pub fn load_at_start() -> Result<Invocation, ConfigError> {
     parse(&std::env::args_os().collect::<Vec<_>>(), &|name| std::env::var_os(name), true)?.map_err(Review::into_error)
 }

@@ -1,6 +1,5 @@
 //! The `grapevine` binary: command line, configuration, and the [`commands`] that connect the library crates.
 
-#[doc(hidden)] // internal
 pub mod args;
 pub mod assets;
 pub mod backup;

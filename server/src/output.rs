@@ -45,7 +45,6 @@ pub fn is_stdout_closed(error: &anyhow::Error) -> bool {
 }
 
 /// Prints the JSON of a command that has failed, unless it has printed its result.
-#[doc(hidden)] // internal
 pub fn print_problem(refusal: Option<&ClientError>, detail: String, is_bad_input: bool) {
     let (status, kind) = match refusal {
         Some(ClientError::Rejected { status, kind, .. }) => (*status, kind.as_deref().unwrap_or("rejected")),

@@ -6,9 +6,7 @@
 //! This module is independent of [`crate::gossip`], which replicates metadata. A driver owns the files and sockets.
 
 pub mod bitset;
-#[doc(hidden)] // internal
 pub mod block_patch;
-#[doc(hidden)] // internal
 pub mod blocks;
 pub mod chunker;
 pub mod delta;
@@ -16,17 +14,11 @@ pub mod fetch;
 pub mod io;
 pub mod manifest;
 pub mod manifest_builder;
-#[doc(hidden)] // internal
 pub mod moved;
-#[doc(hidden)] // internal
 pub mod patch;
-#[doc(hidden)] // internal
 pub mod rechunker;
 pub mod scanner;
 pub mod sent_chunks;
-#[doc(hidden)] // internal
 pub mod sharing;
-#[doc(hidden)] // internal
 pub mod swarm;
-#[doc(hidden)] // internal
 pub mod tree_index;

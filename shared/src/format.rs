@@ -52,7 +52,6 @@ pub fn counted(count: u64, noun: &str) -> String {
 }
 
 /// Joins the first few names in [`natural`] order, and counts the others.
-#[doc(hidden)] // internal
 pub fn listed(names: &[String]) -> String {
     const MAX_NAMED: usize = 3;
     let mut names = names.to_vec();
@@ -62,7 +61,6 @@ pub fn listed(names: &[String]) -> String {
 }
 
 /// Returns a sort key under which `web-2` precedes `web-10`.
-#[doc(hidden)] // internal
 pub fn natural(name: &str) -> Vec<u8> {
     let mut key = Vec::new();
     for run in name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()) {

@@ -4,19 +4,16 @@
 //! readers and writers before accepting it.
 
 pub mod accounts;
-#[doc(hidden)]
 pub mod advert;
 pub mod backup;
 pub mod broadcast;
 pub mod census;
-#[doc(hidden)]
 pub mod checksummed;
 pub mod condition;
 pub mod content;
 pub mod delta_upload;
 pub mod deployment;
 pub mod directory;
-#[doc(hidden)] // internal
 pub mod downloads;
 pub mod enrolment;
 pub mod event;
@@ -24,16 +21,12 @@ pub mod fault;
 pub mod file_view;
 pub mod fleet;
 pub mod frame;
-#[doc(hidden)]
 pub mod identity;
 pub mod installation;
 pub mod json_lines;
 pub mod lab;
-#[doc(hidden)]
 pub mod labels;
-#[doc(hidden)]
 pub mod layout;
-#[doc(hidden)]
 pub mod listing;
 pub mod manifest;
 pub mod names;
@@ -42,17 +35,14 @@ pub mod peer;
 pub mod peer_view;
 pub mod queue;
 pub mod receipts;
-#[doc(hidden)] // internal
 pub mod release_event;
 pub mod replica_view;
 pub mod rest;
 pub mod revocations;
 pub mod roster;
-#[doc(hidden)]
 pub mod seal;
 pub mod signed;
 pub mod status;
 pub mod stream;
 pub mod update;
-#[doc(hidden)]
 pub mod zone;

@@ -55,16 +55,12 @@ parts! {
     /// Loads the Machines view.
     machines in operate: |session| view! { <Machines session=session /> }.into_any();
     /// Loads the dialog that reviews content before it is published.
-    #[doc(hidden)] // internal
     publish in operate: crate::pages::publish::dialogs;
     /// Loads the Releases view.
-    #[doc(hidden)] // internal
     releases in operate: crate::pages::releases::view;
     /// Loads the panel that colours the map by a release.
-    #[doc(hidden)] // internal
     release_panel in operate: crate::pages::releases::map::panel;
     /// Loads the controls of the demonstration.
-    #[doc(hidden)] // internal
     demo in operate: crate::pages::demo::controls;
     /// Loads the Simulator view.
     simulator in simulator: |session| view! { <Simulator session=session /> }.into_any();

@@ -39,8 +39,7 @@ pub trait Listener {
     /// # Errors
     /// Fails if the frame cannot be applied to the current state.
     fn frame(&self, frame: StreamFrame, text: &str) -> Result<(), ApplyError>;
-    /// Handles the release events of the next frame. Internal.
-    #[doc(hidden)]
+    /// Handles the release events of the next frame.
     fn releases(&self, _releases: Vec<ReleaseEntry>) {}
     /// Whether an immediate retry was requested since the last call.
     fn hurried(&self) -> bool;

@@ -80,7 +80,6 @@ impl Bounds {
 }
 
 /// All text of a graph.
-#[doc(hidden)] // internal
 #[derive(Debug, Default)]
 pub struct Annotations {
     /// One for each line of text.
@@ -111,7 +110,6 @@ enum Detailed {
 
 /// Lays out the text of `scene`. A crowded or `sparse` graph names only the exceptions, the slowest peer, and selected or
 /// hovered peers with their neighbours.
-#[doc(hidden)] // internal
 pub fn annotate(scene: &Scene, selected: &BTreeSet<PeerId>, font_size: f64, sparse: bool) -> Annotations {
     let spacing = scene.slots.distance() / font_size;
     let is_crowded = sparse || rows(scene.slots.count()) > 1 || spacing < NAME_SPACING;

@@ -1,4 +1,4 @@
-//! What each machine runs, as the map shows it in place of the state of its peer. Internal.
+//! What each machine runs, as the map shows it in place of the state of its peer.
 
 use shared::ids::PeerId;
 

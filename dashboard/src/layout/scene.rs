@@ -57,13 +57,11 @@ pub struct Node {
 
 impl Node {
     /// Returns the colour name of the peer's mark.
-    #[doc(hidden)] // internal
     pub fn tone(&self) -> &'static str {
         self.mark.as_ref().map_or(self.status.tone(), |mark| mark.symbol.tone)
     }
 
     /// Returns whether the peer is drawn on top, and labelled even in a crowded graph.
-    #[doc(hidden)] // internal
     pub fn stands_out(&self) -> bool {
         self.mark.as_ref().map_or(self.status.is_problem(), |mark| mark.is_exception)
     }
@@ -195,13 +193,10 @@ pub struct Scene {
     pub is_tall: bool,
     /// Angle of the ring labels in turns, chosen to avoid peers.
     pub names_at: f64,
-    #[doc(hidden)] // internal
     pub overlay: Overlay,
     /// The size of the labels for which to leave room, if it is larger than usual.
-    #[doc(hidden)] // internal
     pub font_size: f64,
     /// The peer under the pointer, or whose row has the focus.
-    #[doc(hidden)] // internal
     pub hovered: Option<PeerId>,
     pub(super) sectors: Vec<Sector>,
     pub(super) frame: Frame,
@@ -310,7 +305,6 @@ impl Scene {
     }
 
     /// Returns the radius of an ordinary mark on the map.
-    #[doc(hidden)] // internal
     pub fn usual_radius(&self) -> f64 {
         (self.slots.distance() * 0.34).min(self.frame.radius / 8.0).clamp(2.0, MARK_RADIUS)
     }
@@ -321,14 +315,12 @@ impl Scene {
     }
 
     /// Returns the centre and size of the server's box.
-    #[doc(hidden)] // internal
     pub fn server_box(&self) -> Option<(Point, Size)> {
         let size = Size { width: SERVER_WIDTH * self.text_scale(), height: 2.0 * COMPONENT_RADIUS + 2.0 };
         Some((self.position(&self.server?)?, size))
     }
 
     /// Returns where the pipeline meets the circle.
-    #[doc(hidden)] // internal
     pub fn gate(&self) -> Point {
         self.frame.gate().from(self.middle())
     }
@@ -338,13 +330,11 @@ impl Scene {
     }
 
     /// Returns the ends of a link.
-    #[doc(hidden)] // internal
     pub fn line(&self, (from, to): &(PeerId, PeerId)) -> Option<[Point; 2]> {
         Some([self.position(from)?, self.position(to)?])
     }
 
     /// Returns the peers at the other ends of the links of `peer`.
-    #[doc(hidden)] // internal
     pub fn neighbours(&self, peer: PeerId) -> Vec<PeerId> {
         let links = self.links.iter().filter(|(from, to)| *from == peer || *to == peer);
         links.map(|(from, to)| if *from == peer { *to } else { *from }).collect()
@@ -373,7 +363,6 @@ impl Scene {
 
     /// Returns two opposite corners of each zone's arc: the outer one at its start, and the inner one at its end. Their
     /// angles can exceed one turn.
-    #[doc(hidden)] // internal
     pub fn zone_arcs(&self) -> impl Iterator<Item = [Polar; 2]> {
         self.sectors.iter().map(|sector| {
             let start = Polar { turn: self.slots.turn(sector.first), reach: self.frame.radius };

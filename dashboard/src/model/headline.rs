@@ -24,7 +24,6 @@ pub struct Headline {
 }
 
 /// The problems that the event stream leaves out.
-#[doc(hidden)] // internal
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attention {
     /// The artifacts that need attention. `None` while the server fails to list them.
@@ -80,7 +79,6 @@ impl Default for Attention {
 
 impl Model {
     /// Returns whether that is a change.
-    #[doc(hidden)] // internal
     pub fn set_attention(&mut self, attention: Attention) -> bool {
         std::mem::replace(&mut self.attention, attention) != self.attention
     }
@@ -95,7 +93,6 @@ impl Headline {
     }
 
     /// Returns the length of the list of problems.
-    #[doc(hidden)] // internal
     pub fn count_problems(model: &Model) -> usize {
         let Some(overview) = model.overview() else { return 0 };
         let Attention { names, machines, conditions, are_notifications_failing, .. } = &model.attention;

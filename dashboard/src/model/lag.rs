@@ -1,4 +1,4 @@
-//! Detects a dashboard that processes the event stream more slowly than the server sends it. Internal.
+//! Detects a dashboard that processes the event stream more slowly than the server sends it.
 
 use shared::wire::stream::StreamFrame;
 

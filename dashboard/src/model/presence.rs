@@ -20,7 +20,6 @@ impl Model {
     }
 
     /// Returns whether `machine` is listed as offline only because it has not reported since the server started.
-    #[doc(hidden)]
     pub fn is_reconnecting(&self, machine: &MachineView) -> bool {
         machine.state == MachineState::Offline && machine.addr.is_some() && self.awaits_machines()
     }

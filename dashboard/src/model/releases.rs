@@ -28,15 +28,13 @@ impl ReleaseLog {
 }
 
 impl Model {
-    /// Notes the release events of the next frame. Internal.
-    #[doc(hidden)]
+    /// Notes the release events of the next frame.
     pub fn announce(&mut self, releases: Vec<ReleaseEntry>) {
         self.releases.announced = releases;
         self.fleet_changes += 1;
     }
 
-    /// Returns the recent release events, without the routine ones. Internal.
-    #[doc(hidden)]
+    /// Returns the recent release events, without the routine ones.
     pub fn release_log(&self) -> impl Iterator<Item = &ReleaseEntry> {
         self.releases.entries.iter()
     }

@@ -69,7 +69,6 @@ impl UploadPhase {
 }
 
 /// Returns whether an upload has started a staged rollout. `response` then describes a version that does not exist yet.
-#[doc(hidden)]
 pub fn is_candidate(response: &FileOut) -> bool {
     response.version > 1 && response.rollout.is_none()
 }

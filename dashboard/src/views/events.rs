@@ -24,8 +24,7 @@ struct Row {
     sentence: String,
 }
 
-/// Renders events as list items. With `has_links`, each timestamp links to that time in the server's recording. Internal.
-#[doc(hidden)]
+/// Renders events as list items. With `has_links`, each timestamp links to that time in the server's recording.
 pub fn rows<'a>(
     model: &Model,
     entries: impl Iterator<Item = LogEntry<'a>>,

@@ -15,7 +15,6 @@ const SQUARE: &str = "M2 2h10v10H2z";
 
 /// Renders `symbols` as list items. Where the map draws a local peer as a disc and a remote one as a diamond, the legend
 /// has those of the two that the map has.
-#[doc(hidden)] // internal
 pub fn symbols(symbols: &[Symbol], has_local: bool, has_remote: bool) -> AnyView {
     let forms =
         [(has_local || !has_remote).then_some((DISC, HALF_DISC)), has_remote.then_some((DIAMOND, HALF_DIAMOND))];

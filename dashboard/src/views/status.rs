@@ -15,7 +15,6 @@ use crate::{format, topology};
 
 /// Renders a peer's name, state and file count, above what it `runs` or else its number of neighbours. Returns `None` for an
 /// unknown peer.
-#[doc(hidden)] // internal
 pub fn peer_summary(model: &Model, peer: &PeerId, runs: Option<String>) -> Option<AnyView> {
     let view = model.overview()?.peers.get(peer)?;
     let (glyph, tone) = match view.state {
@@ -79,7 +78,6 @@ pub fn link_help(model: &Model) -> Option<AnyView> {
 }
 
 /// Like [`link_help`], for a cluster, which refuses machines that have not been invited.
-#[doc(hidden)]
 pub fn invitation_help(model: &Model) -> Option<AnyView> {
     let help = view! {
         <p class="link-help" data-testid="link-help">

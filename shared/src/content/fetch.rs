@@ -54,7 +54,6 @@ mod throughput;
 mod transfer;
 mod zones;
 
-#[doc(hidden)] // internal
 pub use self::long_links::Parallelism;
 
 /// The download scheduler of one peer.
@@ -194,14 +193,12 @@ impl Fetcher {
         if missing_bytes < MIN_SWARM_BYTES { 0 } else { MIN_RELAYS.saturating_sub(relays) }
     }
 
-    /// Returns the transfers that have started. Internal.
-    #[doc(hidden)]
+    /// Returns the transfers that have started.
     pub fn active(&self) -> impl Iterator<Item = ManifestHash> {
         self.active.iter().copied()
     }
 
-    /// Returns whether `source` has advertised any chunk of a transfer. Internal.
-    #[doc(hidden)]
+    /// Returns whether `source` has advertised any chunk of a transfer.
     pub fn is_offered_by(&self, source: SourceId, name: ManifestHash) -> bool {
         let offer = self.transfers.get(&name).and_then(|transfer| transfer.availability.get(&source));
         offer.is_some_and(|offer| offer.has.count() > 0)

@@ -179,8 +179,7 @@ impl Manifest {
         Some(ChunkLocation { hash, offset, len_bytes: u32::try_from(end - offset).ok()? })
     }
 
-    /// Returns the hashes of the chunks whose pages are loaded, in order. Internal.
-    #[doc(hidden)]
+    /// Returns the hashes of the chunks whose pages are loaded, in order.
     pub fn hashes(&self) -> impl Iterator<Item = &ChunkHash> {
         self.pages.iter().flat_map(|page| page.chunks.iter().flatten()).map(|(hash, _)| hash)
     }

@@ -40,13 +40,11 @@ impl Scanned {
 
 impl Scanner {
     /// Compares the chunks with those of `manifest`. Must precede the first bytes.
-    #[doc(hidden)] // internal
     pub fn expect(&mut self, manifest: Arc<Manifest>) {
         self.expected = Some(manifest);
     }
 
     /// Returns how many leading chunks have been found to be the expected ones.
-    #[doc(hidden)] // internal
     pub fn verified(&self) -> u32 {
         self.verified
     }

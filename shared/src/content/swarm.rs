@@ -1,4 +1,4 @@
-//! Decides from the census which peers a download connects to, and which peer fetches it into a zone. Internal.
+//! Decides from the census which peers a download connects to, and which peer fetches it into a zone.
 //!
 //! The peers of a zone that want a file are ranked by their IDs. Each connects to one that is ahead of it, so together
 //! they form one swarm. The first is the zone's *gateway*: it downloads from other zones, and the others do so only while

@@ -8,8 +8,7 @@ use crate::ids::{ContentHash, FileId, PeerId, Version};
 
 /// The backup format that this build writes, and the newest that it reads.
 pub const FORMAT: u32 = 1;
-/// The format of a backup in which blobs share packs. Internal.
-#[doc(hidden)]
+/// The format of a backup in which blobs share packs.
 pub const LAYERED_FORMAT: u32 = 2;
 
 /// The part of a manifest that every format shares.

@@ -46,26 +46,19 @@ pub const ACCEPTS_ZSTD: u32 = 1;
 /// A bit of [`ContentMessage::Features`]: the sender shares an uplink with a server's store, and understands
 /// [`ContentMessage::AskUnsent`].
 pub const IS_STORE: u32 = 2;
-/// A bit of [`ContentMessage::Features`]: the sender understands a [`Near`] that holds a patch's base. Internal.
-#[doc(hidden)]
+/// A bit of [`ContentMessage::Features`]: the sender understands a [`Near`] that holds a patch's base.
 pub const SENDS_PATCHES: u32 = 4;
-/// A bit of [`ContentMessage::Features`]: if both sides set it, the window is [`LARGE_WINDOW_BYTES`]. Internal.
-#[doc(hidden)]
+/// A bit of [`ContentMessage::Features`]: if both sides set it, the window is [`LARGE_WINDOW_BYTES`].
 pub const HAS_LARGE_WINDOW: u32 = 8;
-/// A bit of [`ContentMessage::Features`]: the sender understands a base that allows moved ranges. Internal.
-#[doc(hidden)]
+/// A bit of [`ContentMessage::Features`]: the sender understands a base that allows moved ranges.
 pub const SENDS_MOVED_RANGES: u32 = 16;
-/// A bit of [`ContentMessage::Features`]: the sender accepts connections that begin with [`EXTRA_FIRST_BYTE`]. Internal.
-#[doc(hidden)]
+/// A bit of [`ContentMessage::Features`]: the sender accepts connections that begin with [`EXTRA_FIRST_BYTE`].
 pub const ACCEPTS_EXTRA_CONNECTIONS: u32 = 32;
-/// Replaces [`FIRST_BYTE`] on a further connection to a peer, which does not take the place of the first. Internal.
-#[doc(hidden)]
+/// Replaces [`FIRST_BYTE`] on a further connection to a peer, which does not take the place of the first.
 pub const EXTRA_FIRST_BYTE: u8 = b'X';
-/// How many such connections a peer may have to one other. Internal.
-#[doc(hidden)]
+/// How many such connections a peer may have to one other.
 pub const MAX_EXTRA_CONNECTIONS: usize = 3;
-/// Fills a link of 1 Gbit/s with a round trip of 200 ms. Internal.
-#[doc(hidden)]
+/// Fills a link of 1 Gbit/s with a round trip of 200 ms.
 pub const LARGE_WINDOW_BYTES: u64 = 32 << 20;
 
 /// A message on a blob transfer connection.

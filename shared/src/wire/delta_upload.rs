@@ -16,33 +16,24 @@ pub(crate) const MANIFEST: u8 = 6;
 pub(crate) const PATCH: u8 = 7;
 
 /// The header with which a server's list of chunks says that it accepts compressed literals and
-/// [`DeltaRecord::EndOfChunks`]. Internal.
-#[doc(hidden)]
+/// [`DeltaRecord::EndOfChunks`].
 pub const EXTENDED_HEADER: &str = "x-delta-extended";
 /// The header with which that list says that machines would prefetch an upload that has a [`DeltaRecord::Manifest`].
-#[doc(hidden)] // internal
 pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
 /// The header with which an ordered list counts the chunks of the latest version, and allows [`DeltaRecord::Patch`].
-#[doc(hidden)] // internal
 pub const BASE_CHUNKS_HEADER: &str = "x-delta-base-chunks";
 /// The header with which that list offers [`LANES`], and with which a request then says `ID/NUMBER` to be one of them.
-#[doc(hidden)] // internal
 pub const LANE_HEADER: &str = "x-delta-lane";
-/// How many requests share a body that is divided. Each takes the next block when it has room. Internal.
-#[doc(hidden)]
+/// How many requests share a body that is divided. Each takes the next block when it has room.
 pub const LANES: usize = 4;
 /// Begins each block of a lane, before its number and its length, of 8 bytes each. No record has this tag, so an older server refuses a lane.
-#[doc(hidden)] // internal
 pub const BLOCK_TAG: u8 = 8;
-/// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks. Internal.
-#[doc(hidden)]
+/// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks.
 pub const MAX_MANIFEST_BYTES: usize = 8 << 20;
-/// Maximum size of a compressed literal or patch, both before and after decompression. Internal.
-#[doc(hidden)]
+/// Maximum size of a compressed literal or patch, both before and after decompression.
 pub const MAX_COMPRESSED_BYTES: usize = 1 << 20;
 
 /// One record of a delta upload. Servers up to release 0.2.0 accept only the first four.
-#[doc(hidden)] // internal
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeltaRecord<'a> {
     /// Announces the content's size, so that the server can refuse it early.
@@ -64,7 +55,6 @@ pub enum DeltaRecord<'a> {
     Patch(Vec<u8>),
 }
 
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     #[error("a delta record begins with the byte {0}, but the tags are 0 to {PATCH}")]
@@ -77,8 +67,7 @@ pub enum Malformed {
     PatchLength(u64),
 }
 
-/// Returns the BLAKE3 hash of the concatenated hashes of a blob's chunks. Internal.
-#[doc(hidden)]
+/// Returns the BLAKE3 hash of the concatenated hashes of a blob's chunks.
 pub fn chunks_digest(chunks: impl IntoIterator<Item = ChunkHash>) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     for chunk in chunks {
@@ -120,7 +109,6 @@ fn encode_data(tag: u8, data: &[u8], out: &mut Vec<u8>) {
 
 impl Decoder {
     /// Returns the declared length of the compressed literal, patch or manifest that is arriving, which is kept in memory.
-    #[doc(hidden)] // internal
     pub fn buffering_bytes(&self) -> usize {
         self.buffered.as_ref().map_or(0, |(_, len, _)| *len)
     }
@@ -129,7 +117,6 @@ impl Decoder {
     ///
     /// # Errors
     /// Fails on an undefined tag, or a compressed literal, patch or manifest beyond its limit.
-    #[doc(hidden)] // internal
     pub fn decode<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<DeltaRecord<'a>>, Malformed> {
         while !input.is_empty() {
             if let Some((tag, len, data)) = &mut self.buffered {

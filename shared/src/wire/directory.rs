@@ -11,7 +11,6 @@ use tar::{EntryType, Header};
 mod reader;
 mod rules;
 
-#[doc(hidden)]
 pub use self::reader::read_entry;
 pub use self::reader::{is_directory, read};
 pub use self::rules::Rules;
@@ -37,7 +36,6 @@ const FIELD_BYTES: usize = 100;
 const MTIME: u64 = 946_684_800;
 
 /// Returns whether a file or directory with this name is seldom meant for other machines.
-#[doc(hidden)] // internal
 pub fn is_private(name: &str) -> bool {
     [".git", ".env", ".ssh"].contains(&name) || name.starts_with(".env.")
 }
@@ -96,8 +94,7 @@ impl Entry {
         if let Kind::File { size_bytes } = self.kind { size_bytes } else { 0 }
     }
 
-    /// Returns the length of [`Self::header`]. Internal.
-    #[doc(hidden)]
+    /// Returns the length of [`Self::header`].
     pub fn header_bytes(&self) -> u64 {
         let is_short = self.path.len() < FIELD_BYTES && !matches!(self.kind, Kind::Symlink { .. });
         if is_short { BLOCK_BYTES } else { self.header().len() as u64 }

@@ -1,4 +1,4 @@
-//! The record that `serve --downloads` leaves in the data directory for `cluster invite`. Internal.
+//! The record that `serve --downloads` leaves in the data directory for `cluster invite`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

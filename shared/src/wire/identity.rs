@@ -1,4 +1,4 @@
-//! The response of `GET /me`, and the bodies about tokens that are limited to some names. Internal.
+//! The response of `GET /me`, and the bodies about tokens that are limited to some names.
 
 use std::num::NonZeroU64;
 

@@ -1,4 +1,4 @@
-//! The labels in a machine's certificate, and the selector of a confidential name. Internal.
+//! The labels in a machine's certificate, and the selector of a confidential name.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The compact encoding of a directory archive's entries, as a tree index stores them. Internal.
+//! The compact encoding of a directory archive's entries, as a tree index stores them.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;

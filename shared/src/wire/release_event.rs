@@ -1,4 +1,4 @@
-//! Events about staged rollouts and the health of live releases. Internal.
+//! Events about staged rollouts and the health of live releases.
 //!
 //! They share their sequence numbers with [`Entry`]s: a batch has a hidden event in the place of
 //! each. A subscriber that opts in receives a [`ReleaseFrame`] just before that batch, so older clients never see them.

@@ -1,4 +1,4 @@
-//! The control record that stands for a version of a confidential name in the broker and the overlay. Internal.
+//! The control record that stands for a version of a confidential name in the broker and the overlay.
 //!
 //! The record is a [`FileUpdate`] without owner or content, on which older peers take no action. Its `name` is a
 //! [`Seal`], which has a salted digest instead of the content's hashes. Readers get those, as an [`Opening`], from

@@ -290,7 +290,6 @@ pub trait Message: Serialize + DeserializeOwned {
     }
 }
 
-#[doc(hidden)] // internal
 impl MachineInfo {
     pub fn check(&self) -> Result<(), StatusError> {
         let patterns = self.patterns.as_deref().unwrap_or_default();
@@ -309,7 +308,6 @@ impl MachineInfo {
     }
 }
 
-#[doc(hidden)] // internal
 impl FileReport {
     pub fn check(&self) -> Result<(), StatusError> {
         limit("error text", self.error.as_ref().map_or(0, String::len), MAX_TEXT_BYTES)?;
@@ -317,20 +315,17 @@ impl FileReport {
     }
 }
 
-#[doc(hidden)] // internal
 impl Digests {
     pub fn check(&self) -> Result<(), StatusError> {
         limit("digest list", self.0.len(), BUCKETS)
     }
 }
 
-#[doc(hidden)] // internal
 pub fn limit(what: &'static str, len: usize, max: usize) -> Result<(), StatusError> {
     if len <= max { Ok(()) } else { Err(StatusError::Limit { what, len, max }) }
 }
 
 /// Splits `files` into lists that each fit in one message.
-#[doc(hidden)] // internal
 pub fn paginate(files: impl IntoIterator<Item = FileReport>) -> impl Iterator<Item = Vec<FileReport>> {
     // An upper bound: the fixed-size fields take less than 128 bytes.
     let size = |report: &FileReport| {

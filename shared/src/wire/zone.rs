@@ -1,4 +1,4 @@
-//! A group of machines between which traffic is cheap, such as a data centre. Internal.
+//! A group of machines between which traffic is cheap, such as a data centre.
 
 use std::fmt;
 use std::str::FromStr;

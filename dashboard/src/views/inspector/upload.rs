@@ -12,7 +12,6 @@ use crate::views::list;
 const MAX_UNFINISHED: usize = 5;
 
 /// Renders a delivery's unfinished machines.
-#[doc(hidden)] // internal
 pub fn overview(delivery: &DeliveryOut) -> AnyView {
     let hops = delivery.machines.iter().filter_map(|machine| machine.hops).max();
     let hops = hops.map(|hops| format!(" · at most {}", format::counted(hops.into(), "hop"))).unwrap_or_default();

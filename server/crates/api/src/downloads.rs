@@ -1,4 +1,4 @@
-//! Serves the release files of `serve --downloads` without a token, and tells `cluster invite` where. Internal.
+//! Serves the release files of `serve --downloads` without a token, and tells `cluster invite` where.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -438,7 +438,6 @@ impl From<QueryRejection> for ApiError {
     }
 }
 
-#[doc(hidden)] // internal
 impl From<OrderError> for ApiError {
     fn from(error: OrderError) -> Self {
         match error {

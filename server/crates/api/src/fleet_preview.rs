@@ -1,4 +1,4 @@
-//! The interface between an upload and the parser of fleet configurations, which belongs to the command. Internal.
+//! The interface between an upload and the parser of fleet configurations, which belongs to the command.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,12 +1,10 @@
 //! The HTTP API: route table, middleware stack and shared handler state.
 
 mod diff;
-#[doc(hidden)] // internal
 pub mod downloads;
 pub mod error;
 pub mod etag;
 pub mod extract;
-#[doc(hidden)] // internal
 pub mod fleet_preview;
 pub mod headers;
 pub mod limits;
@@ -17,7 +15,6 @@ pub mod metrics;
 pub mod middleware;
 pub mod min_rate;
 pub mod monitor;
-#[doc(hidden)] // internal
 pub mod notify;
 pub mod ops;
 pub mod peer_ui;
@@ -162,13 +159,11 @@ impl HttpConfig {
     }
 
     /// Sets the directory whose release files anyone may download.
-    #[doc(hidden)] // internal
     #[must_use]
     pub fn with_downloads(self, downloads: Option<PathBuf>) -> Self {
         Self { downloads, ..self }
     }
 
-    #[doc(hidden)] // internal
     #[must_use]
     pub fn with_origins(self, allowed_origins: &[AllowedOrigin]) -> Self {
         Self { allowed_origins: allowed_origins.into(), ..self }

@@ -43,7 +43,6 @@ const READ_BYTES: usize = 64 * 1024;
 /// Backoff after a failed `accept`, and the longest wait for evicted connections to close. Not tuned.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-#[doc(hidden)] // internal
 pub fn start(
     listener: TcpListener,
     router: Router,

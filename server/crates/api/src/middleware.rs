@@ -4,7 +4,6 @@ pub mod audit;
 pub mod auth;
 pub mod base_path;
 pub mod cache;
-#[doc(hidden)] // internal
 pub mod cors;
 pub mod origin_check;
 pub(crate) mod rights;

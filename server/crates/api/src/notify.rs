@@ -1,4 +1,4 @@
-//! Tells the receivers of `serve --notify` about rollouts and deployments. Internal.
+//! Tells the receivers of `serve --notify` about rollouts and deployments.
 //!
 //! The host that commits a change stores its message in the same transaction. Any host then sends it, and deletes it once
 //! it has been delivered.

@@ -1,4 +1,4 @@
-//! Runs closures on the blocking threads. Internal.
+//! Runs closures on the blocking threads.
 //!
 //! Tokio compiles its task machinery again for each closure and result type, which makes up a seventh of the server's
 //! code. Erasing both types leaves one copy.

@@ -145,7 +145,6 @@ pub fn path() -> impl TypedValueParser<Value = PathBuf> {
 }
 
 /// Like [`path`], for an absolute path on another machine. Does not access the file system.
-#[doc(hidden)] // internal
 pub fn remote_path(text: &str) -> Result<PathBuf, String> {
     check_path(text.into(), |_| false)
 }

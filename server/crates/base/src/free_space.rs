@@ -47,7 +47,6 @@ pub fn check_free_space(dir: &Path, size_bytes: u64, keep_free_bytes: Option<u64
 }
 
 /// ZFS frees the blocks of deleted files in the background, and [`release_deleted`] cannot wait for that.
-#[doc(hidden)] // internal
 pub fn is_slow_to_free(dir: &Path) -> bool {
     const ZFS: i128 = 0x2fc1_2fc1;
     statfs(dir).and_then(os::file_system_magic).is_ok_and(|magic| magic == ZFS)

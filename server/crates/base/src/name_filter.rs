@@ -77,7 +77,6 @@ impl FromIterator<Pattern> for NameFilter {
 }
 
 /// Says why a valid pattern probably does not match what its author expects.
-#[doc(hidden)] // internal
 pub fn mistake(pattern: &str) -> Option<&'static str> {
     Some(if pattern.starts_with('!') {
         "matches only names that start with `!`; patterns cannot exclude files"
@@ -103,7 +102,6 @@ fn composed(text: &str) -> Option<String> {
 ///
 /// # Errors
 /// Fails if there are too many alternatives.
-#[doc(hidden)] // internal
 pub fn expand(text: &str) -> Result<Vec<String>, FilterError> {
     // `done` holds the finished alternatives of the innermost group, and `current` the expansions of the one being read.
     let (mut done, mut current) = (Vec::new(), vec![String::new()]);

@@ -29,7 +29,6 @@ impl Throttle {
     }
 
     /// Returns the limit in bytes per second.
-    #[doc(hidden)]
     pub fn limit(&self) -> Option<u64> {
         self.bytes_per_second
     }
@@ -39,25 +38,21 @@ impl Throttle {
         self.transferred_bytes.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     pub fn record(&self, bytes: u64) {
         self.transferred_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    #[doc(hidden)]
     pub fn is_limited(&self) -> bool {
         self.bytes_per_second.is_some()
     }
 
     /// Returns how many bytes to transfer at once, up to `max`. Shrinks as more tasks wait, to keep each wait short.
-    #[doc(hidden)]
     pub fn batch_size(&self, max: u64) -> u64 {
         let others = self.waiting.load(Ordering::Relaxed);
         self.bytes_per_second.map_or(max, |rate| (rate / 10 / (others + 1)).clamp(1, max))
     }
 
     /// Waits until `bytes` may be transferred. Cancelling does not refund them.
-    #[doc(hidden)]
     pub async fn acquire(&self, bytes: u64) {
         let Some(rate) = self.bytes_per_second else { return };
         let at = {

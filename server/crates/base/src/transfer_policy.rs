@@ -42,7 +42,6 @@ pub enum Follow {
 
 impl Follow {
     /// Returns the patterns for a status report, or `None` for all files and for a filter too large to report.
-    #[doc(hidden)]
     pub fn patterns(&self) -> Option<Vec<String>> {
         match self {
             Self::All => None,
@@ -53,17 +52,14 @@ impl Follow {
         }
     }
 
-    #[doc(hidden)]
     pub fn deployed_names(&self) -> &[QualifiedName] {
         if let Self::Deploying { names, .. } = self { names } else { &[] }
     }
 
-    #[doc(hidden)]
     pub fn deploys(&self, update: &FileUpdate) -> bool {
         self.deployed_names().iter().any(|name| name.matches(update))
     }
 
-    #[doc(hidden)]
     pub fn wants(&self, update: &FileUpdate) -> bool {
         let name = &update.name;
         match self {

@@ -123,7 +123,6 @@ impl Ratio {
 }
 
 /// Runs any benchmark. The box makes this crate compile it, in parallel with the others, instead of the caller.
-#[doc(hidden)] // internal
 pub fn start(command: args::Bench, mut out: &mut dyn std::io::Write) -> LocalBoxFuture<'_, anyhow::Result<()>> {
     Box::pin(async move {
         match command {

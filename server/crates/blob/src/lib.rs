@@ -1,12 +1,10 @@
-//! Reads and stores blobs, for servers and peers alike. Internal. All functions block.
+//! Reads and stores blobs, for servers and peers alike. All functions block.
 //!
 //! A *plain* blob is the file `HASH`. A *layered* blob is the directory `HASH.layers`, which has its layout and a hard
 //! link to each of its packs. Packs never change, and the file system frees one when the last blob that links to it is
 //! deleted, so no index of references is needed. A plain blob is a valid pack.
 //!
 //! On a peer, a layered blob can also have [`placed`] files, which it shares with a release.
-
-#![doc(hidden)]
 
 mod blob;
 pub mod digest;

@@ -78,7 +78,6 @@ impl Client {
     }
 
     /// Suggests a command that acts for the same user.
-    #[doc(hidden)] // internal
     pub fn hint(&self, command: &'static str) -> Hint {
         let hint = Hint::client(command);
         if let Some(user) = &self.user { hint.user(user.as_str()) } else { hint }

@@ -1,4 +1,4 @@
-//! Adds what a version's delivery does not show to lists of files: staged rollouts and drift. Internal.
+//! Adds what a version's delivery does not show to lists of files: staged rollouts and drift.
 
 use std::collections::HashMap;
 

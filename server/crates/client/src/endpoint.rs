@@ -110,14 +110,12 @@ impl Endpoint {
         self.token.as_ref().map(|Token(value)| value).or(self.credentials.as_ref()).cloned()
     }
 
-    #[doc(hidden)] // internal
     pub fn has_password(&self) -> bool {
         self.credentials.is_some()
     }
 
     /// Connects through `proxy`. Without one, a TLS URL falls back to the proxy in the environment, which cannot read
     /// the token.
-    #[doc(hidden)] // internal
     pub fn choose_proxy(&mut self, proxy: Option<Proxy>, variable: &dyn Fn(&str) -> Option<OsString>) {
         self.route = match proxy {
             Some(proxy) => Route::Proxied(proxy),

@@ -1,4 +1,4 @@
-//! Prints the three facts about a service or an artifact, with the commands that remedy them. Internal.
+//! Prints the three facts about a service or an artifact, with the commands that remedy them.
 
 use std::io::{self, Write};
 

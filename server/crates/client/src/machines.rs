@@ -26,8 +26,7 @@ const MAX_CONDITIONS: usize = 20;
 /// Number of machines that are named for one deployment.
 const MAX_NAMED: usize = 8;
 
-/// Prints the roster: a JSON array in the given order, or a table with problems first. Internal.
-#[doc(hidden)]
+/// Prints the roster: a JSON array in the given order, or a table with problems first.
 pub fn print_roster(mut machines: Vec<MachineOut>, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(&machines, out);
@@ -100,7 +99,6 @@ pub async fn print_server_rejections(client: &Client, out: &mut impl Write) -> i
 ///
 /// # Errors
 /// Fails if `name` does not identify one machine, the machine is online, or a request fails.
-#[doc(hidden)] // internal
 pub async fn forget_named(client: &Client, name: &str) -> Result<MachineOut, ClientError> {
     let machines = client.roster().await?;
     let machine = find(&machines, name).map_err(ClientError::Unresolved)?;
@@ -109,7 +107,6 @@ pub async fn forget_named(client: &Client, name: &str) -> Result<MachineOut, Cli
 }
 
 /// Prints the result of [`forget_named`].
-#[doc(hidden)] // internal
 pub fn print_removal(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(machine, out);
@@ -117,18 +114,16 @@ pub fn print_removal(machine: &MachineOut, json: bool, out: &mut impl Write) -> 
     writeln!(out, "Forgot machine {} ({}).", printable(&machine.name), machine.id.short())
 }
 
-/// Holds the machine that `name` identifies or, without `hold`, ends its hold. Internal.
+/// Holds the machine that `name` identifies or, without `hold`, ends its hold.
 ///
 /// # Errors
 /// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
-#[doc(hidden)] // internal
 pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Result<MachineOut, ClientError> {
     let machines = client.roster().await?;
     client.set_hold(find(&machines, name).map_err(ClientError::Unresolved)?.id, hold.as_ref()).await
 }
 
 /// Prints the result of [`set_hold`].
-#[doc(hidden)] // internal
 pub fn print_hold(machine: &MachineOut, json: bool, out: &mut impl Write) -> io::Result<()> {
     if json {
         return print_json(machine, out);

@@ -1,4 +1,4 @@
-//! Chooses between a direct connection and a forward proxy. This module is internal, and its items may change.
+//! Chooses between a direct connection and a forward proxy.
 
 use std::ffi::OsString;
 use std::str::FromStr;

@@ -23,17 +23,14 @@ pub mod error;
 mod fallback;
 mod fleet_preview;
 mod old_blocks;
-#[doc(hidden)] // internal
 pub mod owner;
 mod patch;
 mod policy;
 pub mod print;
 pub mod pull;
 pub mod push;
-#[doc(hidden)] // internal
 pub mod releases;
 mod retry;
-#[doc(hidden)] // internal
 pub mod rollback;
 mod secrets;
 

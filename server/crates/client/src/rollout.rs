@@ -1,4 +1,4 @@
-//! Describes rollouts and policies on the command line. Internal.
+//! Describes rollouts and policies on the command line.
 
 use std::collections::HashSet;
 use std::io::{self, Write};
@@ -83,7 +83,6 @@ pub fn unstaged(stages: &StagesOut) -> Option<String> {
 }
 
 /// Warns about a server that lifts the limit after a failure.
-#[doc(hidden)] // internal
 pub fn old_server(stages: &StagesOut) -> Option<&'static str> {
     (!stages.keeps_slots)
         .then_some("the server is too old to keep to max-parallel after a failure; upgrade it to Grapevine 0.6.0")

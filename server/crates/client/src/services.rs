@@ -1,4 +1,4 @@
-//! Describes services, restarts and drains on the command line. Internal.
+//! Describes services, restarts and drains on the command line.
 
 use std::collections::BTreeMap;
 

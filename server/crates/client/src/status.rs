@@ -15,8 +15,7 @@ use crate::error::ClientError;
 use crate::wait::verdict::Verdict;
 use crate::wait::{Subject, Wait};
 
-/// The latest versions of all visible files. Internal.
-#[doc(hidden)]
+/// The latest versions of all visible files.
 #[derive(Debug)]
 pub struct Listing {
     /// Incomplete ones first, without their machines.

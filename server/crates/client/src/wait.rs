@@ -1,5 +1,5 @@
 //! The wait of `push`, `promote`, `rollback` and `status`: first for a rollout, if there is one, and then for the
-//! delivery. It uses long polls, and retries while the server is unavailable. Internal.
+//! delivery. It uses long polls, and retries while the server is unavailable.
 
 mod board;
 mod notices;

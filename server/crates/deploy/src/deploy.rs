@@ -45,45 +45,33 @@ use crate::deploy::target::Target;
 use crate::results::{ExportResults, Requests};
 
 mod candidates;
-#[doc(hidden)] // internal
 pub mod definitions;
-#[doc(hidden)] // internal
 pub mod destination;
-#[doc(hidden)] // internal
 pub mod early_copies;
-#[doc(hidden)] // internal
 pub mod effects;
 mod error;
 mod file_times;
-#[doc(hidden)] // internal
 pub mod grouping;
 mod incumbent;
 mod known;
 mod lack;
 mod lifecycle;
 mod occupants;
-#[doc(hidden)] // internal
 pub mod ordering;
 mod prune;
-#[doc(hidden)] // internal
 pub mod record;
 mod releases;
 mod repair;
 mod room;
 mod seeds;
-#[doc(hidden)] // internal
 pub mod sequence;
-#[doc(hidden)] // internal
 pub mod service_reports;
-#[doc(hidden)]
 pub mod shared_paths;
 mod shared_review;
 mod spare;
 mod status;
 mod symlinks;
-#[doc(hidden)] // internal
 pub mod systemd;
-#[doc(hidden)] // internal
 pub mod target;
 mod unpack;
 mod url_check;
@@ -113,8 +101,7 @@ pub struct Program {
     pub args: Vec<String>,
 }
 
-/// Settings of all deployments. Internal.
-#[doc(hidden)]
+/// Settings of all deployments.
 #[derive(Debug, Clone, Default)]
 pub struct Options {
     pub keep_free_bytes: Option<u64>,
@@ -165,7 +152,6 @@ pub struct Deployer {
 
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
-    #[doc(hidden)] // internal
     pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
         let known = options.data_dir.as_deref().map(known::load).unwrap_or_default();
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref(), &known);
@@ -197,7 +183,6 @@ impl Deployer {
     }
 
     /// Returns the peer's download filter, which includes the deployed names.
-    #[doc(hidden)] // internal
     pub fn selection(&self) -> Follow {
         self.options.selection(self.candidates.lock().deployed_names())
     }
@@ -220,16 +205,14 @@ impl Deployer {
         losers.any(|update| update.file == *file)
     }
 
-    /// Returns whether `file` has a deployed name, and all its deployments have a working release. Internal.
-    #[doc(hidden)]
+    /// Returns whether `file` has a deployed name, and all its deployments have a working release.
     pub fn is_serving(&self, file: &FileId) -> bool {
         let deployments: Vec<_> = self.candidates.lock().deployments_of(file).collect();
         let statuses = self.statuses.lock();
         !deployments.is_empty() && deployments.into_iter().all(|index| statuses.is_serving(index))
     }
 
-    /// Returns the files whose latest version waits for a turn, another name or the end of a hold, while another is serving. Internal.
-    #[doc(hidden)]
+    /// Returns the files whose latest version waits for a turn, another name or the end of a hold, while another is serving.
     pub fn deferred(&self) -> Vec<FileId> {
         let is_deferred = |it: &Report| it.hold.is_held || it.claim.need == Need::Wanted || it.awaited.is_some();
         let candidates = self.candidates.lock();
@@ -239,16 +222,14 @@ impl Deployer {
         waiting.filter_map(|(index, _)| Some(candidates.wanted(*index).latest?.file.clone())).collect()
     }
 
-    /// Returns the health of each deployment that runs a release. Internal.
-    #[doc(hidden)]
+    /// Returns the health of each deployment that runs a release.
     pub fn health(&self) -> Vec<(QualifiedName, Health)> {
         let statuses = self.statuses.lock();
         let reports = statuses.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
         reports.filter(|(_, it)| it.runs.is_some()).map(|(name, it)| (name.clone(), it.health.clone())).collect()
     }
 
-    /// Starts to report the deployed names that no file has. Internal.
-    #[doc(hidden)]
+    /// Starts to report the deployed names that no file has.
     pub fn set_caught_up(&self) {
         self.has_caught_up.store(true, Ordering::Relaxed);
         self.change(|_| true);
@@ -389,14 +370,12 @@ impl Deployer {
     }
 
     /// Records the directory that has a candidate's content, or why it cannot be downloaded.
-    #[doc(hidden)]
     pub fn merge_candidate(&self, candidate: &FileUpdate, blob_dir: Result<Arc<Path>, String>) {
         self.candidates.lock().downloaded(candidate, blob_dir);
     }
 
     /// Deletes the spares, and makes the deployments of `update` delete their previous release if `bytes` fit only without
     /// it.
-    #[doc(hidden)] // internal
     pub fn request_room(&self, update: &FileUpdate, bytes: u64) {
         self.room.request(&self.tasks);
         self.candidates
@@ -405,7 +384,6 @@ impl Deployer {
     }
 
     /// Returns where `update`, which is a version or a candidate, is deployed.
-    #[doc(hidden)] // internal
     pub fn destination(&self, update: &FileUpdate) -> Option<Destination> {
         let candidates = self.candidates.lock();
         let deployments = candidates.deployments_named(update);
@@ -427,41 +405,34 @@ impl Deployer {
     }
 
     /// Records a catalogue entry.
-    #[doc(hidden)]
     pub fn merge(&self, update: &Arc<FileUpdate>) {
         self.change(|candidates| candidates.apply(update));
     }
 
     /// Records the catalogue's entries for the names that were added to the selection, each with its signature.
-    #[doc(hidden)] // internal
     pub fn merge_selected(&self, names: &[QualifiedName], entries: &[(Arc<FileUpdate>, Option<Signature>)]) {
         self.change(|candidates| candidates.list(names, entries));
     }
 
     /// Records that `blob_dir` has the content of `update`.
-    #[doc(hidden)]
     pub fn merge_stored(&self, update: &Arc<FileUpdate>, blob_dir: &Arc<Path>) {
         self.change(|candidates| candidates.stored(update, blob_dir));
     }
 
     /// Records that the download of `update` has failed, or waits for disk space.
-    #[doc(hidden)] // internal
     pub fn merge_stalled(&self, update: &FileUpdate) {
         self.change(|candidates| candidates.stalled(update));
     }
 
     /// Records whether the machine may read a confidential file, or with `None`, that the file is not confidential.
-    #[doc(hidden)]
     pub fn set_confidential(&self, file: &FileId, is_reader: Option<bool>) {
         self.change(|candidates| candidates.set_confidential(file, is_reader));
     }
 
-    #[doc(hidden)]
     pub fn merge_signed(&self, signed: &SignedUpdate) {
         self.change(|candidates| candidates.signed(signed));
     }
 
-    #[doc(hidden)]
     pub fn set_trust(&self, trust: Trust) {
         self.change(|candidates| candidates.set_trust(trust));
     }

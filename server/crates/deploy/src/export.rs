@@ -95,24 +95,20 @@ impl Exporter {
     }
 
     /// Records catalogue entries, and the directory that has their blobs if they are stored.
-    #[doc(hidden)]
     pub fn merge<'a>(&self, updates: impl IntoIterator<Item = &'a Arc<FileUpdate>>, blob_dir: Option<&Arc<Path>>) {
         self.change(|desired| updates.into_iter().for_each(|update| desired.merge(update, None, blob_dir)));
     }
 
-    #[doc(hidden)]
     pub fn merge_signed(&self, signed: &SignedUpdate) {
         let publisher = Some(Arc::clone(&signed.signature.certificate));
         self.change(|desired| desired.merge(&signed.update, publisher, None));
     }
 
     /// Records whether the machine may read a confidential file, or with `None`, that the file is not confidential.
-    #[doc(hidden)]
     pub fn set_confidential(&self, update: &FileUpdate, is_reader: Option<bool>) {
         self.change(|desired| desired.set_confidential(&update.file, is_reader));
     }
 
-    #[doc(hidden)]
     pub fn set_trust(&self, trust: Trust) {
         self.desired.lock().trust = trust;
     }

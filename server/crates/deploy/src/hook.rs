@@ -62,7 +62,6 @@ pub(crate) struct HookArgs {
 }
 
 /// A command of a deployment.
-#[doc(hidden)] // internal
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     Check,

@@ -1,7 +1,6 @@
 //! Puts replicated files to use on a machine: exports them as plain files, deploys them as releases, and runs hooks.
 //!
-//! This crate is internal. Its released items have stable paths in `grapevine_p2p`, which feeds it a peer's events.
-#![doc(hidden)]
+//! `grapevine_p2p` feeds it a peer's events.
 
 pub mod deploy;
 pub mod export;

@@ -71,7 +71,6 @@ struct State {
 
 impl ExportResults {
     /// Sends results to `subscriber` until it is dropped.
-    #[doc(hidden)]
     pub fn subscribe(&self, subscriber: &Arc<impl Subscriber + 'static>) {
         let mut state = self.0.lock();
         subscriber.set_drift(state.drift.clone());
@@ -84,31 +83,26 @@ impl ExportResults {
     }
 
     /// Returns the directories that the exporter or the deployer writes to.
-    #[doc(hidden)]
     pub fn directories(&self) -> Vec<PathBuf> {
         self.0.lock().directories.clone()
     }
 
     /// Returns the deployer, if these are its results and it is running.
-    #[doc(hidden)] // internal
     pub fn deployer(&self) -> Option<Arc<dyn Requests>> {
         self.0.lock().deployer.as_ref()?.upgrade()
     }
 
     /// Returns what servers must know about this machine's part in staged rollouts.
-    #[doc(hidden)]
     pub fn trial_reports(&self) -> Vec<ToServer> {
         self.0.lock().trials.clone()
     }
 
     /// Watches the candidates that the deployer wants.
-    #[doc(hidden)]
     pub fn candidates(&self) -> watch::Receiver<Vec<Arc<FileUpdate>>> {
         self.0.lock().candidates.subscribe()
     }
 
     /// Watches the download filter, which is `None` until the deployed names have changed.
-    #[doc(hidden)] // internal
     pub fn selection(&self) -> watch::Receiver<Option<Follow>> {
         self.0.lock().selection.subscribe()
     }

@@ -11,7 +11,6 @@ use crate::Fleet;
 
 impl Fleet {
     /// Returns the machines whose last known configuration deploys `name`.
-    #[doc(hidden)] // internal
     pub fn deployers(&self, name: &QualifiedName) -> BTreeSet<PeerId> {
         let key = name.key();
         let roster = self.0.roster.lock();
@@ -20,19 +19,16 @@ impl Fleet {
     }
 
     /// Returns whether a machine's deployments may be waiting for what their configuration names.
-    #[doc(hidden)] // internal
     pub fn is_misconfigured(&self, id: &PeerId) -> bool {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.has_condition(ConditionCode::ConfigInvalid))
     }
 
     /// Returns whether a machine has stopped and is not expected to return.
-    #[doc(hidden)] // internal
     pub fn has_departed(&self, id: &PeerId) -> bool {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.facts().has_departed)
     }
 
     /// Returns the machines whose next release of `file` waits for another name, each with that name.
-    #[doc(hidden)] // internal
     pub fn awaited(&self, file: &FileId) -> BTreeMap<PeerId, String> {
         let roster = self.0.roster.lock();
         let Some(key) = roster.key_of_file(file) else { return BTreeMap::new() };

@@ -1,4 +1,4 @@
-//! Records the results of deployments in the catalogue, where retention and rollbacks use them. Internal.
+//! Records the results of deployments in the catalogue, where retention and rollbacks use them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +32,6 @@ pub(crate) struct Recorder {
 
 impl Fleet {
     /// Loads the live versions from `store`, and records changes there until the fleet stops.
-    #[doc(hidden)]
     pub async fn record_deployments_in(&self, store: Store) -> Result<(), StoreError> {
         let stored = store.live_releases().await?;
         self.update(|roster| roster.load_live(stored));
@@ -48,7 +47,6 @@ impl Fleet {
     }
 
     /// Commits the results that machines have reported so far. After a failure, a later call commits them.
-    #[doc(hidden)]
     pub async fn record_deployments(&self) {
         let mut recorder = self.0.recorder.lock().await;
         let Some(Recorder { store, pending }) = &mut *recorder else { return };
@@ -65,53 +63,44 @@ impl Fleet {
 
     /// Makes the machines that deploy a version retry it, or repair their release. Until they respond, they count as
     /// in progress.
-    #[doc(hidden)]
     pub fn request_retry(&self, file: &FileRecord) {
         self.update(|roster| roster.request_retry(file));
     }
 
     /// Tells the machines that have failed a candidate that `file` is a new push.
-    #[doc(hidden)] // internal
     pub fn pardon_trials(&self, file: &FileRecord) {
         self.0.roster.lock().pardon_trials(file);
     }
 
     /// Counts the machines that deploy a name by their state, and describes the `listed` ones.
-    #[doc(hidden)]
     pub fn release(&self, release: &Release, listed: Listed) -> Listing {
         self.0.roster.lock().release(release, listed)
     }
 
     /// Returns the files whose deployments have changed since the previous call.
-    #[doc(hidden)] // internal
     pub fn take_changed_deployments(&self) -> BTreeSet<FileId> {
         self.0.roster.lock().take_changed_deployments()
     }
 
-    #[doc(hidden)] // internal
     pub fn findings(&self, latest: &FileRecord) -> Vec<Finding> {
         self.0.roster.lock().findings(latest)
     }
 
-    #[doc(hidden)] // internal
     pub fn attendance(&self, announced: &Absent) -> Attendance {
         self.0.roster.lock().attendance(announced)
     }
 
     /// Counts the machines that run each version of a file.
-    #[doc(hidden)] // internal
     pub fn running(&self, file: &FileId) -> BTreeMap<Version, u32> {
         self.0.roster.lock().running(file)
     }
 
     /// Returns the state of each machine to which a rollout matters.
-    #[doc(hidden)] // internal
     pub fn trial_states(&self, rollout: &Rollout) -> BTreeMap<PeerId, ReleaseState> {
         self.0.roster.lock().trial_states(rollout)
     }
 
     /// Counts those of `machines` that have been forgotten, or are held or may not read `file`.
-    #[doc(hidden)] // internal
     pub fn excused(&self, file: &FileId, machines: &[PeerId]) -> u32 {
         let roster = self.0.roster.lock();
         let deploying = roster.key_of_file(file).into_iter().flat_map(|key| roster.deploying(key, file));

@@ -1,4 +1,4 @@
-//! Finds the machines that follow a fleet configuration. Internal.
+//! Finds the machines that follow a fleet configuration.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +35,6 @@ pub struct LocalDeployment {
 
 impl Fleet {
     /// Returns the followers of `name` in natural order, with only those deployments whose names are visible.
-    #[doc(hidden)] // internal
     pub fn followers(&self, name: &QualifiedName, is_visible: impl Fn(&QualifiedName) -> bool) -> Vec<Follower> {
         let key = name.key();
         let mut followers: Vec<_> =

@@ -1,4 +1,4 @@
-//! Holds machines, so that they change no deployment. Internal.
+//! Holds machines, so that they change no deployment.
 
 use std::time::Duration;
 
@@ -28,7 +28,6 @@ pub enum HoldError {
 
 impl Fleet {
     /// Begins or ends a hold, and waits briefly for the machine to confirm. The store chooses the hold's time.
-    #[doc(hidden)] // internal
     pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<(), HoldError> {
         let known = self.update(|roster| {
             let machine = roster.listed_machine(id).ok_or(HoldError::NotFound)?;

@@ -5,15 +5,12 @@ mod delivery;
 mod deployers;
 mod deployments;
 mod file_states;
-#[doc(hidden)] // internal
 pub mod followers;
-#[doc(hidden)] // internal
 pub mod holds;
 mod instance;
 pub mod link;
 mod machine;
 mod names;
-#[doc(hidden)] // internal
 pub mod orders;
 mod rollout_driver;
 mod roster;
@@ -22,7 +19,6 @@ mod shared_roster;
 mod slot_index;
 mod standing;
 pub mod store;
-#[doc(hidden)]
 pub mod uploads;
 mod versions;
 
@@ -57,11 +53,8 @@ use tokio::time::{Instant, sleep};
 
 pub use crate::delivery::LegacyProbes;
 use crate::deployments::Recorder;
-#[doc(hidden)] // internal
 pub use crate::rollout_driver::Audience;
-#[doc(hidden)]
 pub use crate::roster::releases::{Listed, Listing};
-#[doc(hidden)] // internal
 pub use crate::roster::service_status::{Detail as ServiceDetail, Part as ServicePart};
 pub use crate::roster::summary::FleetSummary;
 use crate::roster::{MAX_MACHINES, Roster};
@@ -157,13 +150,11 @@ impl Fleet {
         self.0.config.server
     }
 
-    #[doc(hidden)]
     pub fn cluster(&self) -> &Cluster {
         &self.0.config.cluster
     }
 
     /// Returns all machines, sorted by their unique names.
-    #[doc(hidden)] // internal
     pub fn roster(&self) -> Vec<MachineOut> {
         let mut machines = self.0.roster.lock().list();
         machines.sort_by_cached_key(|machine| natural(&machine.name));
@@ -216,14 +207,12 @@ impl Fleet {
     }
 
     /// Returns a test for the files whose delivery can have failed, which is cheaper than describing it.
-    #[doc(hidden)] // internal
     pub fn may_have_failed(&self) -> impl Fn(&FileRecord) -> bool {
         let failed = self.0.roster.lock().failed_positions();
         move |file| self.0.roster.lock().position(file).is_none_or(|position| failed.contains(position))
     }
 
     /// Returns every machine's progress with a version of a file whose newest version is `latest`.
-    #[doc(hidden)] // internal
     pub fn delivery(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {
         let mut delivery = self.0.roster.lock().delivery(file, latest, legacy);
         delivery.machines.sort_by_cached_key(|machine| (machine.state, natural(&machine.name)));
@@ -231,7 +220,6 @@ impl Fleet {
     }
 
     /// Describes the delivery of a file's latest version, without its machines.
-    #[doc(hidden)] // internal
     pub fn delivery_summary(&self, latest: &FileRecord) -> DeliveryOut {
         let roster = self.0.roster.lock();
         roster.summarise(latest, roster.counts(latest))
@@ -286,8 +274,7 @@ impl Fleet {
     }
 
     /// Learns who may read a confidential version, before the version itself. `None` for an update that ends such
-    /// versions. Internal.
-    #[doc(hidden)]
+    /// versions.
     pub fn learn_readers(&self, update: &FileUpdate, readers: Option<Labels>) {
         self.0.roster.lock().set_readers(update, readers);
     }

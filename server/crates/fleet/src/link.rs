@@ -49,13 +49,11 @@ impl Link {
         Ok(Self { connection: connection.detach()?.attach()?, remote, codec, received: BytesMut::new() })
     }
 
-    #[doc(hidden)]
     pub fn remote(&self) -> SocketAddr {
         self.remote
     }
 
     /// Returns the peer at the other end, if its certificate says so. It may be any of a server's peers.
-    #[doc(hidden)]
     pub fn peer(&self) -> Option<PeerId> {
         self.connection.member().map(|member| member.peer)
     }

@@ -1,4 +1,4 @@
-//! Checks and stores an operator's orders about services and machines. Internal.
+//! Checks and stores an operator's orders about services and machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +67,6 @@ async fn require_current_hosts(store: &Store) -> Result<(), OrderError> {
     if store.has_host_without_orders().await? { Err(OrderError::OldHost) } else { Ok(()) }
 }
 
-#[doc(hidden)] // internal
 impl Fleet {
     /// Returns the names of each declared service.
     pub fn service_names(&self) -> BTreeMap<String, BTreeSet<QualifiedName>> {

@@ -1,4 +1,4 @@
-//! Drives rollouts and turns: steps them with what machines report, and tells the machines what is committed. Internal.
+//! Drives rollouts and turns: steps them with what machines report, and tells the machines what is committed.
 //!
 //! Hosts that share a database all do this. A step is one transaction, so none needs to lead.
 
@@ -78,14 +78,12 @@ struct Driver<B> {
 
 impl Fleet {
     /// Drives the rollouts in `store` until the fleet stops.
-    #[doc(hidden)]
     pub fn drive_rollouts_in(&self, store: Store) {
         self.spawn(Driver::new(Server { fleet: self.clone(), store }).run());
     }
 
     /// After a restore, counts every known machine as a holder until it reports, because a backup lacks the slots that were
     /// granted later. `is_restored` refers to the data directory.
-    #[doc(hidden)] // internal
     pub async fn presume_slots(&self, store: &Store, is_restored: bool) -> Result<(), StoreError> {
         if (is_restored || store.is_from_dump().await?)
             && let Ok(row) = RESTORED.parse()
@@ -97,43 +95,36 @@ impl Fleet {
     }
 
     /// Adopts the policies that machines remember and `store` lacks, as the next step would.
-    #[doc(hidden)]
     pub async fn recover_policies(&self, store: &Store) -> Result<(), StoreError> {
         let newer = self.0.roster.lock().exchange_policies(&BTreeMap::new());
         store.recover_policies(newer).await.map(drop)
     }
 
     /// Makes the next step happen now.
-    #[doc(hidden)]
     pub fn wake_rollouts(&self) {
         self.0.rollouts_changed.notify_one();
     }
 
     /// Watches the open rollouts' candidates, which the origin peer must serve.
-    #[doc(hidden)]
     pub fn candidates(&self) -> watch::Receiver<Vec<Arc<FileUpdate>>> {
         self.0.candidates.subscribe()
     }
 
     /// Returns whether an online machine could try a candidate for the name.
-    #[doc(hidden)]
     pub fn can_stage(&self, name: NameKey, file: &FileId) -> bool {
         let takes_part = |it: &Machine| it.trials().is_some() && !it.is_held() && !it.is_out_of_service(name);
         self.0.roster.lock().deploying(name, file).any(|(_, machine)| takes_part(machine))
     }
 
     /// Returns whether the name's service has never started, so that no machine could ever try a fix.
-    #[doc(hidden)]
     pub fn is_unstarted(&self, name: NameKey) -> bool {
         self.0.roster.lock().is_unstarted(name)
     }
 
-    #[doc(hidden)]
     pub fn declared(&self, name: NameKey) -> Declared {
         self.0.roster.lock().declared(name)
     }
 
-    #[doc(hidden)]
     pub fn audience(&self, rollout: &Rollout) -> Audience {
         let update = &rollout.candidate.update;
         let Some(key) = key_of(update) else { return Audience::default() };

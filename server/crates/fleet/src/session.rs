@@ -37,7 +37,6 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the peer has the server's own identity.
-    #[doc(hidden)] // internal
     pub fn in_process(fleet: &Fleet, hello: Hello) -> Result<(Self, Digests, mpsc::Receiver<ToMachine>), Refusal> {
         let (sender, requests) = mpsc::channel(MAX_DEPLOYMENTS);
         Self::open(fleet, hello, None, None, sender).map(|(session, digests)| (session, digests, requests))
@@ -63,7 +62,6 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the session has been replaced or the message is out of sequence.
-    #[doc(hidden)] // internal
     pub fn handle(&self, message: ToServer) -> Result<Option<Digests>, Refusal> {
         match message {
             ToServer::Heartbeat => self.fleet.0.roster.lock().report(self.ticket, message),

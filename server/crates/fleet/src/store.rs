@@ -196,7 +196,6 @@ fn for_each_row(
 ///
 /// # Errors
 /// Fails if the database exists but cannot be changed.
-#[doc(hidden)]
 pub fn forget_reports(data_dir: &Path) -> Result<(), StoreError> {
     let (mut store, loaded) = Store::open(data_dir)?;
     for (id, mut machine) in loaded.machines {

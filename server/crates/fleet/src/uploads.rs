@@ -1,4 +1,4 @@
-//! Announces uploads that are in progress, so that machines download their content before the commit. Internal.
+//! Announces uploads that are in progress, so that machines download their content before the commit.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,7 +30,6 @@ pub struct Announcement {
 
 impl Fleet {
     /// Returns whether an upload to `name` is worth announcing.
-    #[doc(hidden)]
     pub fn would_prefetch(&self, name: &QualifiedName) -> bool {
         let roster = self.0.roster.lock();
         let selects = |machine: &Machine| machine.selects(Some(&name.owner), name.name.as_str());
@@ -38,7 +37,6 @@ impl Fleet {
     }
 
     /// Returns `None` if too many uploads are announced already.
-    #[doc(hidden)]
     pub fn announce_upload(
         &self,
         update: FileUpdate,
@@ -55,13 +53,11 @@ impl Fleet {
     }
 
     /// Ends the announcements for a name that has got other readers than they have.
-    #[doc(hidden)]
     pub fn restrict_uploads(&self, name: &QualifiedName, readers: &Labels) {
         let is_current = |upload: &Upload| !name.matches(&upload.update) || upload.readers.as_ref() == Some(readers);
         self.0.uploads.send_modify(|uploads| uploads.retain(|(upload, _)| is_current(upload)));
     }
 
-    #[doc(hidden)]
     pub fn uploads(&self) -> watch::Receiver<Arriving> {
         self.0.uploads.subscribe()
     }

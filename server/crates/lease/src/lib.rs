@@ -6,7 +6,6 @@ use std::fs::File;
 
 /// Returns whether `file` is provably not open elsewhere, mapped or running. There is no proof on a file system without
 /// leases, or for another user's file without `CAP_LEASE`.
-#[doc(hidden)] // internal
 pub fn is_only_handle(file: &File) -> bool {
     take_and_return(file)
 }

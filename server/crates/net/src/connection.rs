@@ -227,7 +227,6 @@ impl Connection {
         self.clearance().is_server
     }
 
-    #[doc(hidden)]
     pub fn clearance(&self) -> Clearance {
         self.session.as_ref().map(|session| session.clearance()).unwrap_or_default()
     }

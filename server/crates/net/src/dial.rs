@@ -37,7 +37,6 @@ enum Host {
 
 impl HostPort {
     /// A delay to `localhost` comes from a busy machine or a tunnel, so more connections do not shorten it.
-    #[doc(hidden)] // internal
     pub fn is_localhost(&self) -> bool {
         match &self.host {
             Host::Addr(addr) => addr.ip() == Ipv4Addr::LOCALHOST || addr.ip() == Ipv6Addr::LOCALHOST,
@@ -53,7 +52,6 @@ impl HostPort {
         }
     }
 
-    #[doc(hidden)] // internal
     #[must_use]
     pub fn with_port(&self, port: u16) -> Self {
         match &self.host {

@@ -46,7 +46,6 @@ pub mod admin;
 pub mod authority;
 pub mod backup;
 pub mod certificates;
-#[doc(hidden)]
 pub mod clearance;
 pub mod credentials;
 pub mod enrolment;
@@ -212,8 +211,7 @@ impl Cluster {
         self.member.as_ref().map(|member| member.peers.subscribe())
     }
 
-    /// Watches the labels of this machine's certificate. Returns `None` in an unauthenticated cluster. Internal.
-    #[doc(hidden)]
+    /// Watches the labels of this machine's certificate. Returns `None` in an unauthenticated cluster.
     pub fn labels(&self) -> Option<watch::Receiver<Labels>> {
         self.member.as_ref().map(|member| member.machine.labels.subscribe())
     }
@@ -500,8 +498,7 @@ pub fn requires_signatures(dir: &Path) -> Result<bool, ClusterError> {
         || certificates::requires_signatures(&credentials::machine_certificate(&admission)?))
 }
 
-/// Returns the labels of the certificate in the data directory `dir`. Blocking. Internal.
-#[doc(hidden)]
+/// Returns the labels of the certificate in the data directory `dir`. Blocking.
 pub fn labels(dir: &Path) -> Result<Labels, ClusterError> {
     let Some((_key, admission, _authority)) = load_membership(dir)? else { return Ok(Labels::default()) };
     Ok(certificates::labels(&credentials::machine_certificate(&admission)?))

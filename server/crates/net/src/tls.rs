@@ -68,7 +68,6 @@ impl Trust {
     }
 
     /// Like [`Self::new`], but may accept any host name, and present the certificate and key in the files `identity`.
-    #[doc(hidden)]
     pub fn with_options(
         ca_file: Option<&Path>,
         verifies_name: bool,
@@ -81,7 +80,6 @@ impl Trust {
     ///
     /// # Errors
     /// Fails if the file is unusable, or there is no CA certificate at all.
-    #[doc(hidden)]
     pub fn with_system(ca_file: Option<&Path>) -> Result<Self, TrustError> {
         Self::build(ca_file, true, true, None)
     }

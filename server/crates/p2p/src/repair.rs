@@ -39,7 +39,6 @@ enum RepairError {
     Store(#[from] StoreError),
 }
 
-#[doc(hidden)] // internal
 pub fn start(store: Store, hub: Hub, cluster: Cluster, tasks: &Tasks) {
     tasks.spawn(run(store, hub, cluster, tasks.token().clone()));
 }

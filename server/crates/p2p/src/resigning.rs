@@ -37,7 +37,6 @@ enum ResignError {
     Store(#[from] StoreError),
 }
 
-#[doc(hidden)] // internal
 pub fn start(store: Store, supervisor: Supervisor, tasks: &Tasks) {
     tasks.spawn(run(store, supervisor, tasks.token().clone()));
 }

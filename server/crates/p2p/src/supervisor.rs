@@ -45,7 +45,6 @@ use crate::transfer::shared_blobs::SharedBlobs;
 
 pub(crate) mod origin;
 mod startup;
-#[doc(hidden)] // internal
 pub mod workload;
 
 /// Capacity of the command queue. Each sender waits for its reply.
@@ -200,7 +199,6 @@ impl Supervisor {
     }
 
     /// Holds what each local peer runs. Set it before the first one starts.
-    #[doc(hidden)] // internal
     pub fn workload(&self) -> &OnceLock<Arc<dyn Workload>> {
         &self.workload
     }
@@ -238,7 +236,6 @@ impl Supervisor {
     }
 
     /// Makes the peers that start from now on dial `addrs`. Unlike seeds, these never lead them into another fleet.
-    #[doc(hidden)] // internal
     pub async fn recall(&self, addrs: Vec<SocketAddr>) -> Result<(), SupervisorError> {
         self.request(|reply| Command::Recall(addrs, reply)).await
     }

@@ -68,7 +68,6 @@ pub(crate) mod unsealer;
 mod uplink;
 mod verifier;
 mod writer;
-#[doc(hidden)]
 pub mod zoning;
 
 /// Maximum incoming transfer connections per peer. Further ones are closed, and their peers try elsewhere or retry.

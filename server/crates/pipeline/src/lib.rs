@@ -6,5 +6,4 @@ mod message_body;
 pub mod outbox_depth;
 pub mod queue_monitor;
 pub mod relay;
-#[doc(hidden)] // internal
 pub mod services;

@@ -1,4 +1,4 @@
-//! Starts the pipeline's tasks. This crate then compiles them once, instead of each caller. Internal.
+//! Starts the pipeline's tasks. This crate then compiles them once, instead of each caller.
 
 use std::net::SocketAddr;
 

@@ -4,7 +4,6 @@
 //! takes effect immediately.
 
 pub(crate) mod in_database;
-#[doc(hidden)]
 pub mod scope;
 pub mod sessions;
 
@@ -211,11 +210,10 @@ impl AccountRegistry {
         })
     }
 
-    /// Returns the names that an identity's token is limited to, if any. Internal.
+    /// Returns the names that an identity's token is limited to, if any.
     ///
     /// # Errors
     /// Fails if the accounts are unreadable, or the token has just been revoked.
-    #[doc(hidden)]
     pub fn scope(&self, identity: &SignedIn) -> Result<Option<Scope>, AccountsError> {
         let Some(id) = &identity.token else { return Ok(None) };
         let scope = self.now()?.and_then(|accounts| accounts.tokens.get(id).map(Scope::of));
@@ -373,11 +371,10 @@ pub fn remove_user(at: &(impl Location + ?Sized), user: &UserId) -> Result<(), A
 }
 
 /// Creates and returns a token with an optional lifetime. Only its hash is stored. With any `patterns`, the token
-/// reaches only the user's names that match one. Performs blocking I/O. Internal.
+/// reaches only the user's names that match one. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the user does not exist or the file cannot be updated.
-#[doc(hidden)]
 pub fn create_scoped_token(
     at: &(impl Location + ?Sized),
     user: &UserId,

@@ -82,11 +82,10 @@ impl BlobStore {
         directory::path(&self.dir, hash)
     }
 
-    /// Opens a blob without verifying it. Performs blocking I/O. Internal.
+    /// Opens a blob without verifying it. Performs blocking I/O.
     ///
     /// # Errors
     /// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
-    #[doc(hidden)]
     pub fn open_blob(&self, hash: ContentHash) -> Result<Blob, BlobError> {
         Ok(directory::open(&self.dir, hash)?)
     }
@@ -255,8 +254,7 @@ impl BlobStore {
     }
 }
 
-/// A stored copy of a blob. Internal.
-#[doc(hidden)]
+/// A stored copy of a blob.
 #[derive(Debug, Clone)]
 pub struct Inspected {
     pub inode: Inode,
@@ -265,11 +263,10 @@ pub struct Inspected {
     pub packs: Vec<Pack>,
 }
 
-/// Looks for a blob in `dir` without reading its data. Performs blocking I/O. Internal.
+/// Looks for a blob in `dir` without reading its data. Performs blocking I/O.
 ///
 /// # Errors
 /// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
-#[doc(hidden)]
 pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
     let failed = BlobError::io("inspect a blob");
     match fs::symlink_metadata(directory::plain_path(dir, hash)) {
@@ -289,8 +286,7 @@ pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
     }
 }
 
-/// Returns the size of the blob or other entry at `path`, or 0. Performs blocking I/O. Internal.
-#[doc(hidden)]
+/// Returns the size of the blob or other entry at `path`, or 0. Performs blocking I/O.
 pub fn size_at(path: &Path) -> u64 {
     let of_entry = |_error| fs::symlink_metadata(path).map_or(0, |found| found.len());
     directory::open_path(path).map_or_else(of_entry, |blob| blob.size_bytes())

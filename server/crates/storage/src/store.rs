@@ -13,12 +13,9 @@ pub mod bad_blobs;
 mod candidate_blob;
 mod catalogue;
 mod changes;
-#[doc(hidden)] // internal
 pub mod commit;
 mod content;
-#[doc(hidden)]
 pub mod delta;
-#[doc(hidden)]
 pub mod deployments;
 mod divergence;
 pub mod error;
@@ -32,21 +29,16 @@ pub mod metadata;
 pub mod migration;
 pub mod multi_host;
 pub mod names;
-#[doc(hidden)]
 pub mod notes;
 mod orders;
 pub mod outbox;
 mod parked;
 mod policies;
 pub mod precondition;
-#[doc(hidden)]
 pub mod readers;
 mod recovery;
-#[doc(hidden)]
 pub mod releases;
-#[doc(hidden)]
 pub mod rollouts;
-#[doc(hidden)] // internal
 pub mod salvage;
 pub mod schema;
 mod search;
@@ -54,7 +46,6 @@ mod sha256;
 mod signing;
 pub mod startup;
 pub mod status;
-#[doc(hidden)] // internal
 pub mod turns;
 
 use std::collections::BTreeSet;

@@ -8,7 +8,6 @@
     clippy::print_stderr,
     reason = "test support"
 )]
-#![doc(hidden)]
 
 pub mod client;
 pub mod deployment;

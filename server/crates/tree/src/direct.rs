@@ -53,8 +53,7 @@ pub fn copy(source: &File, len: u64, target: &File, mut hasher: Option<&mut blak
 }
 
 /// Writes `len` bytes to the empty file `target`, taking each part and its offset from `read`. Zeros become holes. The
-/// caller must still sync `target`. Internal.
-#[doc(hidden)]
+/// caller must still sync `target`.
 pub fn write(len: u64, target: &File, mut read: impl FnMut(&mut [u8], u64) -> io::Result<()>) -> io::Result<()> {
     let is_large = len >= MIN_BYTES;
     let mut target = DirectFile::if_large(target, len)?;

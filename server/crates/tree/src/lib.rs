@@ -1,9 +1,7 @@
 //! Packs directories into the format of [`shared::wire::directory`] and unpacks them. All functions block.
 
-#[doc(hidden)] // internal
 pub mod attributes;
 pub mod bulk_sync;
-#[doc(hidden)] // internal
 pub mod clones;
 pub mod direct;
 mod error;
@@ -12,7 +10,6 @@ pub mod pack;
 pub mod remove;
 pub mod sparse;
 pub mod unpack;
-#[doc(hidden)]
 pub mod writable;
 
 pub use self::error::TreeError;

@@ -17,7 +17,6 @@ use crate::pack::contents::{Contents, Item, read_error};
 use crate::pack::fresh::Fresh;
 use crate::pack::warnings::Warnings;
 
-#[doc(hidden)] // internal
 pub mod contents;
 mod fresh;
 mod warnings;
@@ -33,7 +32,6 @@ pub struct Source {
     warnings: Warnings,
 }
 
-#[doc(hidden)] // internal
 #[derive(Debug, Clone, Default)]
 pub struct ScanOptions {
     pub excludes: Vec<Exclude>,
@@ -50,7 +48,6 @@ impl Source {
     /// # Errors
     /// Fails if an entry is unreadable, unsafe or beyond a limit, a file of exclusions is invalid, or a symlink to follow
     /// is dangling or forms a cycle.
-    #[doc(hidden)] // internal
     pub fn open(path: &Path, options: ScanOptions) -> Result<Self, TreeError> {
         let ScanOptions { excludes, exclude_from, follow_links } = options;
         let path = path.canonicalize().map_err(TreeError::io("read", path))?;
@@ -76,13 +73,11 @@ impl Source {
     }
 
     /// Returns a few printable lines about what the publisher probably did not intend.
-    #[doc(hidden)] // internal
     pub fn warnings(&self) -> Vec<String> {
         self.warnings.lines()
     }
 
     /// Lists the first entries that are usually private, such as `.git`.
-    #[doc(hidden)] // internal
     pub fn private_entries(&self) -> Option<String> {
         self.warnings.secrets.list()
     }
@@ -119,16 +114,14 @@ impl Source {
         self.check_unchanged()
     }
 
-    #[doc(hidden)] // internal
     pub fn contents(&self) -> &Contents {
         &self.contents
     }
 
-    /// Scans the source again. What was read since the first scan is valid only if this succeeds. Internal.
+    /// Scans the source again. What was read since the first scan is valid only if this succeeds.
     ///
     /// # Errors
     /// Fails if anything has changed.
-    #[doc(hidden)]
     pub fn check_unchanged(&self) -> Result<(), TreeError> {
         let (now, _hits) = Walk::new(&self.path, &self.filter, self.contents.follow_links).run()?;
         self.contents.compare(&now)
@@ -139,7 +132,6 @@ impl Source {
     ///
     /// # Errors
     /// Fails if a file is unreadable or has been written to.
-    #[doc(hidden)] // internal
     pub fn compare_by_content(&self) -> Result<(), TreeError> {
         self.contents.hash_files()
     }

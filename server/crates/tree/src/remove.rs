@@ -22,8 +22,7 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     remove_tree_with(path, |_path, _stat| {})
 }
 
-/// Like [`remove_tree`], and passes each deleted regular file to `removed`, with its relative path. Internal.
-#[doc(hidden)]
+/// Like [`remove_tree`], and passes each deleted regular file to `removed`, with its relative path.
 pub fn remove_tree_with(path: &Path, removed: impl FnMut(&Path, &Stat)) -> io::Result<()> {
     let mut removal = Removal { root: path, relative: PathBuf::new(), removed, first_error: None };
     removal.remove(CWD, path.as_os_str(), 0);

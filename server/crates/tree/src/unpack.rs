@@ -22,25 +22,16 @@ use crate::unpack::content::{Content, DiskCost, Reuse};
 use crate::unpack::early_copy::EarlyCopy;
 use crate::unpack::writer::Writer;
 
-#[doc(hidden)] // internal
 pub mod additions;
 mod base;
-#[doc(hidden)]
 pub mod content;
-#[doc(hidden)] // internal
 pub mod early_copy;
-#[doc(hidden)]
 pub mod inventory;
-#[doc(hidden)]
 pub mod kept;
-#[doc(hidden)]
 pub mod links;
-#[doc(hidden)]
 pub mod skeleton;
-#[doc(hidden)]
 pub mod spare;
 mod stamp;
-#[doc(hidden)]
 pub mod times;
 mod writer;
 
@@ -89,11 +80,10 @@ impl<'a> Plan<'a> {
     }
 
     /// Like [`Self::new`]. Given the `index` of the earlier tree and a blob with a manifest, reads only the parts in which
-    /// the two versions differ. Internal.
+    /// the two versions differ.
     ///
     /// # Errors
     /// Fails if the archive is unreadable, malformed or unsafe.
-    #[doc(hidden)]
     pub fn with_index(content: Content, base: Option<&'a Path>, index: Option<TreeIndex>) -> Result<Self, TreeError> {
         let known = index.zip(content.blob.manifest());
         let known = known.map(|(index, manifest)| (Matches::between(manifest, &index.manifest), index.listing));
@@ -147,7 +137,6 @@ impl<'a> Plan<'a> {
     }
 
     /// Supplies the files that the download of this plan's blob has begun.
-    #[doc(hidden)] // internal
     #[must_use]
     pub fn with_early_copies(self, early_copies: Vec<EarlyCopy>) -> Self {
         Self { early_copies, ..self }
@@ -157,7 +146,6 @@ impl<'a> Plan<'a> {
         self.content.single.is_none()
     }
 
-    #[doc(hidden)] // internal
     pub fn cost(&self) -> DiskCost {
         self.cost
     }
@@ -172,8 +160,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Like [`Self::unpack`], for a tree that other programs may write to. `destination` may be a [`skeleton`] or a
-    /// [`spare`] of the earlier tree, whose other entries are deleted. Internal.
-    #[doc(hidden)]
+    /// [`spare`] of the earlier tree, whose other entries are deleted.
     pub fn unpack_release(self, destination: &Path, reuse: Reuse) -> Result<Listing, TreeError> {
         self.write(destination, reuse, true)
     }

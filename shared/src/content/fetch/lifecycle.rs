@@ -44,8 +44,7 @@ impl Fetcher {
         }
     }
 
-    /// Makes a transfer request `chunk` from the next source that offers it. Internal.
-    #[doc(hidden)]
+    /// Makes a transfer request `chunk` from the next source that offers it.
     pub fn prefer(&mut self, name: ManifestHash, chunk: u32) {
         if let Some(transfer) = self.transfers.get_mut(&name) {
             transfer.preferred = Some(chunk);

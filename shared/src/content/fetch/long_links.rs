@@ -23,8 +23,7 @@ pub enum Parallelism {
 }
 
 impl Fetcher {
-    /// Judges by all connections to `peer` together. Internal.
-    #[doc(hidden)]
+    /// Judges by all connections to `peer` together.
     pub fn parallelism(&self, peer: PeerId) -> Parallelism {
         let sources: Vec<_> = self.sources.values().filter(|source| source.peer == peer).collect();
         let missing = self.active.iter().filter_map(|name| self.transfers.get(name)).map(|it| it.missing_bytes);

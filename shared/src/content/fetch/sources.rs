@@ -49,16 +49,14 @@ impl Fetcher {
         }
     }
 
-    /// Records that a source allows a window of [`LARGE_WINDOW_BYTES`]. Internal.
-    #[doc(hidden)]
+    /// Records that a source allows a window of [`LARGE_WINDOW_BYTES`].
     pub fn allow_large_window(&mut self, source: SourceId) {
         if let Some(connection) = self.sources.get_mut(&source) {
             connection.max_window = LARGE_WINDOW_BYTES;
         }
     }
 
-    /// Records whether a source's last chunk was a small patch. Internal.
-    #[doc(hidden)]
+    /// Records whether a source's last chunk was a small patch.
     pub fn set_patching(&mut self, source: SourceId, is_patching: bool) {
         if let Some(connection) = self.sources.get_mut(&source) {
             connection.is_patching = is_patching;

@@ -14,15 +14,13 @@ const MAX_DIRECT_BYTES: u64 = 64 << 10;
 
 /// Like [`Fetcher::handle`], the methods that take a time produce outputs.
 impl Fetcher {
-    /// Makes every source count as being in another zone, until [`Self::mark_as_nearby`]. Internal.
-    #[doc(hidden)]
+    /// Makes every source count as being in another zone, until [`Self::mark_as_nearby`].
     #[must_use]
     pub fn in_zone(self) -> Self {
         Self { nearby: Some(BTreeSet::new()), ..self }
     }
 
-    /// Records that a source is in this peer's zone. Internal.
-    #[doc(hidden)]
+    /// Records that a source is in this peer's zone.
     pub fn mark_as_nearby(&mut self, now: Instant, source: SourceId) {
         self.now = now.max(self.now);
         let is_known = self.sources.contains_key(&source) || self.banned_sources.contains_key(&source);
@@ -37,8 +35,7 @@ impl Fetcher {
         self.run_timers();
     }
 
-    /// Updates an active transfer's place in its zone. Internal.
-    #[doc(hidden)]
+    /// Updates an active transfer's place in its zone.
     pub fn set_position(&mut self, now: Instant, name: ManifestHash, position: Position) {
         self.now = now.max(self.now);
         if let Some(crossing) = self.transfers.get_mut(&name).and_then(|transfer| transfer.crossing.as_mut()) {
@@ -47,8 +44,7 @@ impl Fetcher {
         }
     }
 
-    /// Returns whether a transfer's wait for its own zone has expired. Internal.
-    #[doc(hidden)]
+    /// Returns whether a transfer's wait for its own zone has expired.
     pub fn is_crossing(&self, name: ManifestHash) -> bool {
         let crossing = self.transfers.get(&name).and_then(|transfer| transfer.crossing.as_ref());
         crossing.is_some_and(|crossing| crossing.deadline() <= self.now)

@@ -164,16 +164,14 @@ impl Node {
         self.rt.deadlines.put(Deadline::Record, due.into_iter().chain(self.census.next_sweep()).min());
     }
 
-    /// Publishes the first census record within a second of joining, because other peers find sources by it. Internal.
-    #[doc(hidden)]
+    /// Publishes the first census record within a second of joining, because other peers find sources by it.
     #[must_use]
     pub fn with_prompt_record(mut self) -> Self {
         self.census.make_prompt();
         self
     }
 
-    /// Replaces the version in the next census record. Internal.
-    #[doc(hidden)]
+    /// Replaces the version in the next census record.
     pub fn set_version(&mut self, version: String) {
         if std::mem::replace(&mut self.rt.me.version, version) != self.rt.me.version {
             self.census.neighbours_changed(self.rt.now, &mut self.rt.rng);

@@ -12,8 +12,7 @@ use crate::ids::PeerId;
 use crate::wire::peer::Hello;
 
 impl Node {
-    /// Makes a new node refuse the peers of other fleets. `host` is the server in whose process it runs. Internal.
-    #[doc(hidden)]
+    /// Makes a new node refuse the peers of other fleets. `host` is the server in whose process it runs.
     #[must_use]
     pub fn with_affiliation(mut self, host: Option<PeerId>) -> Self {
         let mut affiliation = Affiliation::new(host);
@@ -22,8 +21,7 @@ impl Node {
         self
     }
 
-    /// Returns the address of the peer of another fleet that the last input has made this node refuse. Internal.
-    #[doc(hidden)]
+    /// Returns the address of the peer of another fleet that the last input has made this node refuse.
     pub fn take_refused_fleet(&mut self) -> Option<SocketAddr> {
         self.refused_fleet.take()
     }

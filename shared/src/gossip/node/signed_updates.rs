@@ -36,8 +36,7 @@ impl Node {
         self.updates.signatures.stale()
     }
 
-    /// Returns the signature of a catalogue entry, whether or not its publisher is still trusted. Internal.
-    #[doc(hidden)]
+    /// Returns the signature of a catalogue entry, whether or not its publisher is still trusted.
     pub fn signature(&self, update: &FileUpdate) -> Option<&Signature> {
         self.updates.signatures.stored(update)
     }

@@ -55,11 +55,10 @@ pub fn read<E: From<DirectoryError>>(
 }
 
 /// Reads the entry whose header is at `start`, and returns it with the offset of its data, or `None` at the end of the
-/// archive. The entry at 0 is the marker, which is returned without a path. The caller applies the [`Rules`]. Internal.
+/// archive. The entry at 0 is the marker, which is returned without a path. The caller applies the [`Rules`].
 ///
 /// # Errors
 /// Fails if the entry is malformed or cannot be read.
-#[doc(hidden)]
 pub fn read_entry(mut file: impl Read + Seek, start: u64) -> Result<Option<(Entry, u64)>, DirectoryError> {
     let len = file.seek(SeekFrom::End(0)).map_err(DirectoryError::Io)?;
     file.seek(SeekFrom::Start(start)).map_err(DirectoryError::Io)?;

@@ -14,7 +14,6 @@ const LIMIT: usize = 5000;
 
 impl Hub {
     /// Publishes a release event with the current time.
-    #[doc(hidden)] // internal
     pub fn emit_release(&self, file: FileId, version: Version, event: ReleaseEvent) {
         let mut state = self.inner.state.lock();
         let entry = ReleaseEntry { seq: state.overview.seq + 1, at_ms: clock::now_ms(), file, version, event };
@@ -32,7 +31,6 @@ impl Hub {
     }
 
     /// Returns the recorded release events with these sequence numbers, oldest first.
-    #[doc(hidden)] // internal
     pub fn releases(&self, numbers: Range<u64>) -> Vec<ReleaseEntry> {
         let state = self.inner.state.lock();
         let first = state.releases.partition_point(|entry| entry.seq < numbers.start);

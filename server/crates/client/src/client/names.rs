@@ -93,7 +93,6 @@ impl Client {
     }
 
     /// Returns whether a request failed only because it named no user to a server without accounts.
-    #[doc(hidden)] // internal
     pub async fn lacks_user(&self, error: &ClientError) -> bool {
         matches!(error, ClientError::Unauthenticated(_)) && self.me().await.is_ok_and(|me| !me.authenticated)
     }

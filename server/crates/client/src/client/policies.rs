@@ -40,7 +40,6 @@ impl Holder<'_> {
 }
 
 impl Client {
-    #[doc(hidden)]
     pub async fn policy(&self, id: &str) -> Result<Option<Policy>, ClientError> {
         self.optional(&path(id, "policy")).await
     }

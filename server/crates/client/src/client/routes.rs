@@ -59,7 +59,6 @@ impl Client {
     }
 
     /// Returns the whole roster, sorted by name.
-    #[doc(hidden)] // internal
     pub async fn roster(&self) -> Result<Vec<MachineOut>, ClientError> {
         self.list("/machines", "").try_collect().await
     }
@@ -99,7 +98,6 @@ impl Client {
     }
 
     /// Returns the delivery counts of all visible files, newest first, optionally only those called exactly `name`.
-    #[doc(hidden)] // internal
     pub async fn deliveries(&self, name: Option<&str>) -> Result<Vec<DeliveryOut>, ClientError> {
         self.list("/rollouts", &parameter("name", name)).try_collect().await
     }
@@ -108,7 +106,6 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails or the version does not exist.
-    #[doc(hidden)] // internal
     pub async fn delivery(&self, id: &str, query: RolloutQuery) -> Result<DeliveryOut, ClientError> {
         let RolloutQuery { version, wait, accept_legacy } = query;
         let limit = REQUEST_TIMEOUT.saturating_add(wait.unwrap_or_default());

@@ -22,7 +22,6 @@ impl Client {
     }
 
     /// Not safe to repeat: machines that have restarted would do so again.
-    #[doc(hidden)] // internal
     pub async fn restart(&self, name: &str, is_now: bool) -> Result<ServiceStatus, ClientError> {
         let path = format!("/services/{}/restart{}", percent_encode(name), if is_now { "?now=true" } else { "" });
         self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json().map(ServiceStatus::with_facts)

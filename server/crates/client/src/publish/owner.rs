@@ -33,7 +33,6 @@ impl Session {
     ///
     /// # Errors
     /// Fails if a request fails, or the name includes an owner that the user must omit or cannot address.
-    #[doc(hidden)] // internal
     pub async fn address(self, name: Name, access: Access) -> Result<(Self, Name), PublishError> {
         let Ok(qualified) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
         let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
@@ -101,7 +100,6 @@ impl Session {
     ///
     /// # Errors
     /// Fails if a request fails, or the name has several owners.
-    #[doc(hidden)] // internal
     pub async fn find_owner(self, name: &Name) -> Result<Self, PublishError> {
         if self.client.user().is_some() || self.file(name).await?.is_some() {
             return Ok(self);

@@ -1,4 +1,4 @@
-//! `grapevine policy` and `grapevine rollout`. Internal.
+//! `grapevine policy` and `grapevine rollout`.
 
 use grapevine_base::names::Name;
 use grapevine_control::wire::policy::Policy;
@@ -14,14 +14,12 @@ use crate::publish::error::PublishError;
 
 impl Session {
     /// Returns `None` if the name has no policy.
-    #[doc(hidden)]
     pub async fn policy(&self, name: &Name) -> Result<Option<Policy>, PublishError> {
         let file = self.file(name).await?;
         Ok(self.retry().run(async || self.client.policy_of(Holder(name, file.as_ref())).await).await?)
     }
 
     /// Returns a name's readers and machines, unless the server is too old.
-    #[doc(hidden)]
     pub async fn release(&self, file: &FileOut) -> Result<Option<ReleaseOut>, PublishError> {
         Ok(self.retry().run(async || self.client.release(&file.id).await).await?)
     }
@@ -30,7 +28,6 @@ impl Session {
     ///
     /// # Errors
     /// Fails if a request fails or the policy is invalid.
-    #[doc(hidden)]
     pub async fn set_policy(&self, name: &Name, policy: Option<Policy>) -> Result<Option<Policy>, PublishError> {
         let file = self.file(name).await?;
         let holder = Holder(name, file.as_ref());
@@ -51,14 +48,12 @@ impl Session {
     ///
     /// # Errors
     /// Fails if a request fails, or the name has no open rollout.
-    #[doc(hidden)]
     pub async fn control_rollout(&self, name: &Name, action: &str) -> Result<(String, StagesOut), PublishError> {
         let FileOut { id, owner_id, .. } = self.latest(name).await?;
         Ok((owner_id, self.client.control_stages(&id, action).await?))
     }
 
     /// Returns the name's latest version, if it has one.
-    #[doc(hidden)] // internal
     pub async fn file(&self, name: &Name) -> Result<Option<FileOut>, PublishError> {
         Ok(self.retry().run(async || self.client.named(name).await).await?)
     }

@@ -25,7 +25,6 @@ const HASH_DIGITS: usize = 12;
 const MAX_SUBJECT_CHARS: usize = 100;
 
 /// `restored` is the version whose content a rollback published.
-#[doc(hidden)] // internal
 pub fn publication(
     PublishOut { file, changed, with, .. }: &PublishOut,
     restored: Option<u64>,
@@ -51,7 +50,6 @@ pub fn publication(
 
 /// Prints the counts, the expected machines that are not done, and those that are skipped although they run a version or
 /// may have a mistyped name.
-#[doc(hidden)] // internal
 pub fn delivery(delivery: &DeliveryOut, out: &mut impl Write) -> io::Result<()> {
     // Servers up to Grapevine 0.4.0 send no cause.
     let is_mistyped = |machine: &DeliveryMachine| match machine.skipped {
@@ -74,8 +72,7 @@ pub fn removed(file: &FileOut, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "{}: deleted; machines that deploy it keep their live release", label(file))
 }
 
-/// Lists the files of one owner. Internal.
-#[doc(hidden)]
+/// Lists the files of one owner.
 pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
     let duplicates = Duplicates::among(files.iter().map(|file| (file.filename.clone(), file.id.as_str())));
     let row = |file: &FileOut| {
@@ -91,8 +88,7 @@ pub fn own_names(files: &[FileOut], deployed: &Deployed, out: &mut impl Write) -
     duplicates.explain(out)
 }
 
-/// Lists versions and aborted rollouts, in those columns that any row has a value for. Internal.
-#[doc(hidden)]
+/// Lists versions and aborted rollouts, in those columns that any row has a value for.
 pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()> {
     let is_deployed = versions.iter().any(|version| version.outcome.is_some() || version.running > 0);
     let mut rows = Vec::new();
@@ -129,8 +125,7 @@ fn describe(note: &Note, mut subject: String) -> [String; 2] {
     [printable(note.publisher.as_deref().unwrap_or_default()), subject]
 }
 
-/// Like [`own_names`], for the files of several owners. Internal.
-#[doc(hidden)]
+/// Like [`own_names`], for the files of several owners.
 pub fn all_names(files: &[DeliveryOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
     let duplicates = Duplicates::among(files.iter().map(|file| (file.name(), file.id.as_str())));
     let row = |file: &DeliveryOut| {

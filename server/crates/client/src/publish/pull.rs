@@ -39,7 +39,6 @@ impl Session {
     ///
     /// The download has no name on disk, so the process may die at any time until it is saved. `stop` is first polled
     /// then, and can install signal handlers without making a blocked write to a pipe uninterruptible.
-    #[doc(hidden)] // internal
     pub async fn fetch(
         &self,
         name: &Name,
@@ -112,7 +111,6 @@ impl Session {
 }
 
 /// Returns whether `destination` is `-`, or a link to standard output such as `/dev/stdout`.
-#[doc(hidden)] // internal
 pub fn is_stdout(destination: &Path) -> bool {
     let identity = |found: rustix::fs::Stat| (found.st_dev, found.st_ino);
     let is_same_file = || stat(destination).is_ok_and(|found| fstat(io::stdout()).map(identity) == Ok(identity(found)));

@@ -79,7 +79,6 @@ impl Session {
     ///
     /// # Errors
     /// Fails if the source is unusable or changes while it is read, or if the server rejects it or stays unavailable.
-    #[doc(hidden)] // internal
     pub async fn publish(&self, request: PushRequest) -> Result<PublishOut, PublishError> {
         let prepared = self.prepare(request).await?;
         let readers = prepared.request.readers.as_ref();
@@ -120,7 +119,6 @@ impl Session {
     }
 
     /// Uploads `first` and the `others`, each in the session of its owner, and then publishes all of them or none.
-    #[doc(hidden)] // internal
     pub async fn publish_set(
         &self,
         first: PushRequest,
@@ -178,7 +176,6 @@ impl Session {
     }
 
     /// Uploads the source, and returns its differences from the latest version instead of publishing it.
-    #[doc(hidden)] // internal
     pub async fn preview(&self, request: PushRequest) -> Result<(Name, DiffOut), PublishError> {
         let prepared = self.prepare(request).await?;
         let latest = prepared.before.as_ref().map_or(0, |latest| latest.version);

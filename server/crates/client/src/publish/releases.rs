@@ -1,4 +1,4 @@
-//! `history`, `diff`, `promote` and `ls --all`. Internal.
+//! `history`, `diff`, `promote` and `ls --all`.
 
 use std::collections::HashMap;
 use std::io::{self, Write};
@@ -22,7 +22,6 @@ use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
 use crate::publish::{Session, fleet_preview, patch};
 
-#[doc(hidden)] // internal
 impl Session {
     /// Returns the versions of `name`, newest first. Admins and viewers can give any `OWNER/NAME`.
     pub async fn versions(self, name: Name) -> Result<Vec<VersionOut>, PublishError> {

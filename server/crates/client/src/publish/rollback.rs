@@ -1,4 +1,4 @@
-//! `grapevine rollback`: gets the server's plan, describes it and carries it out. Internal.
+//! `grapevine rollback`: gets the server's plan, describes it and carries it out.
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
@@ -93,7 +93,6 @@ impl Planned {
     }
 }
 
-#[doc(hidden)] // internal
 impl Session {
     /// Prints the plan's warnings. Fails if there is nothing to return to.
     pub async fn plan_rollback(&self, name: &Name, goal: Goal) -> Result<Planned, PublishError> {

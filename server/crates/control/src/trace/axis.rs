@@ -16,7 +16,6 @@ impl Axis {
     }
 
     /// Returns a time axis that covers `last_ms` and ends at a round number, at least `decade` milliseconds.
-    #[doc(hidden)] // internal
     pub fn from_decade(mut decade: u32, last_ms: u64) -> Self {
         loop {
             for end in [1, 2, 5].map(|factor| decade.saturating_mul(factor)) {
@@ -32,7 +31,6 @@ impl Axis {
         Self { end: u32::try_from(max_hops).unwrap_or(u32::MAX).max(1), is_by_hops: true }
     }
 
-    #[doc(hidden)] // internal
     pub fn is_by_hops(self) -> bool {
         self.is_by_hops
     }

@@ -37,7 +37,6 @@ pub struct Progress {
 
 impl Rollout {
     /// Returns the status of a file's latest version, or `None` where there is no roster.
-    #[doc(hidden)] // internal
     pub fn of(overview: &Overview, view: &FileView) -> Option<Self> {
         let Some(counts) = view.rollout else {
             let is_queued = view.stored_ms.is_some() && view.forwarded_ms.is_none();
@@ -57,7 +56,6 @@ impl Rollout {
         Some(Self::Counted(Progress { late, ..Progress::new(overview, counts, &announced, &stored) }))
     }
 
-    #[doc(hidden)] // internal
     pub fn progress(self) -> Option<Progress> {
         match self {
             Self::Counted(progress) => Some(progress),
@@ -65,7 +63,6 @@ impl Rollout {
         }
     }
 
-    #[doc(hidden)] // internal
     pub fn summary(self) -> String {
         match self {
             Self::Queued => "not on any machine yet".to_owned(),
@@ -77,7 +74,6 @@ impl Rollout {
 
 impl Progress {
     /// `announced` and `stored` have one item per machine known to have passed that stage: its time, if known.
-    #[doc(hidden)] // internal
     pub fn new(overview: &Overview, counts: RolloutCounts, announced: &[Option<u64>], stored: &[Option<u64>]) -> Self {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         // The latest time is the stage's latency only if every machine that passed the stage has a time.
@@ -104,13 +100,11 @@ impl Progress {
     }
 
     /// Describes delivery of the announcement, such as `3 of 5 machines, 7 ms after it was stored`.
-    #[doc(hidden)] // internal
     pub fn announcement(&self, noun: &str) -> String {
         self.stage(self.announced, self.last_announced_ms, noun)
     }
 
     /// Describes replication of the content.
-    #[doc(hidden)] // internal
     pub fn content(&self, noun: &str) -> String {
         let stage = self.stage(self.stored, self.last_stored_ms, noun);
         match self.without_storage {
@@ -130,7 +124,6 @@ impl Progress {
 }
 
 /// Summarises the progress of the expected machines, such as `3 of 4 machines done, 1 failed`.
-#[doc(hidden)] // internal
 pub fn summary(counts: &RolloutCounts) -> String {
     RolloutCounts { skipped: 0, ..*counts }.to_string()
 }
@@ -139,7 +132,6 @@ pub fn summary(counts: &RolloutCounts) -> String {
 ///
 /// Skipped machines receive it too, and the event stream only counts them. A machine that has downloaded or failed is
 /// expected; others make up the roster's count.
-#[doc(hidden)] // internal
 pub fn announcement_times(view: &FileView) -> Vec<Option<u64>> {
     let holders = || view.holders.iter().filter(|(_, held)| held.version == view.version);
     let is_expected = |peer| view.copies.contains_key(peer) || view.failures.contains(peer);
@@ -153,7 +145,6 @@ pub fn announcement_times(view: &FileView) -> Vec<Option<u64>> {
 
 /// Counts the expected machines known to have the announcement. Unlike `reached`, this includes machines that finished
 /// and then went offline.
-#[doc(hidden)] // internal
 pub fn announced_count(counts: &RolloutCounts) -> u32 {
     counts.done.saturating_add(counts.fetching).saturating_add(counts.failed)
 }

@@ -15,7 +15,6 @@ const MAX_DETAIL_BYTES: usize = 200;
 
 /// Renders the trace of a delivery: counts over all expected machines, a timeline if times are known, and the machines
 /// that have not finished.
-#[doc(hidden)] // internal
 pub fn render_delivery(overview: &Overview, delivery: &DeliveryOut) -> String {
     let expected = || delivery.machines.iter().filter(|machine| machine.state != RolloutState::Skipped);
     let announced: Vec<_> = expected().filter_map(|machine| machine.announced_ms).map(Some).collect();

@@ -61,7 +61,6 @@ impl Timeline {
     }
 
     /// Returns the timeline of a delivery, with the server stages from `view`, or `None` if no times are known.
-    #[doc(hidden)] // internal
     pub fn of_delivery(delivery: &DeliveryOut, view: Option<&FileView>) -> Option<Self> {
         let expected = || delivery.machines.iter().filter(|machine| machine.state != RolloutState::Skipped);
         let knows = sorted(expected().filter_map(|machine| machine.announced_ms));

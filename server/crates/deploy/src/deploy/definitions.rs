@@ -1,5 +1,4 @@
 //! Combines the local deployments with those of the fleet configuration, and has the built-in steps that deploy it.
-//! Internal.
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -85,7 +84,6 @@ fn read(
 impl Deployer {
     /// Replaces the local deployments. If they are invalid or conflict with the fleet configuration, changes nothing
     /// and raises a condition. Returns whether it has replaced them.
-    #[doc(hidden)] // internal
     pub async fn reconfigure(self: &Arc<Self>, local: Result<Vec<Target>, String>) -> bool {
         let mut sources = self.sources.lock().await;
         let replace = async {
@@ -112,7 +110,6 @@ impl Deployer {
     }
 
     /// Applies the valid tables of the linked fleet configuration, for example after the machine's labels have changed.
-    #[doc(hidden)] // internal
     pub async fn refresh(self: &Arc<Self>) -> Result<(), String> {
         let sources = self.sources.lock().await;
         self.define(self.read(None, sources.local.clone()).await?);
@@ -120,7 +117,6 @@ impl Deployer {
     }
 
     /// Returns why a table of the linked fleet configuration does not apply.
-    #[doc(hidden)] // internal
     pub fn invalid_table(&self) -> Option<String> {
         self.statuses.lock().invalid_tables.first().cloned()
     }

@@ -1,4 +1,4 @@
-//! Predicts how new definitions affect a machine's deployments. Does no I/O. Internal.
+//! Predicts how new definitions affect a machine's deployments. Does no I/O.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Groups the deployments of a machine into services, each of which one sequence runs. Does no I/O. Internal.
+//! Groups the deployments of a machine into services, each of which one sequence runs. Does no I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

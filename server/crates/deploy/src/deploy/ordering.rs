@@ -1,4 +1,4 @@
-//! Decides which other name a deployment waits for, and whether it has applied its definition. Does no I/O. Internal.
+//! Decides which other name a deployment waits for, and whether it has applied its definition. Does no I/O.
 
 use std::ops::Deref;
 

@@ -1,4 +1,4 @@
-//! Converts the reports of deployments into what servers receive. Internal.
+//! Converts the reports of deployments into what servers receive.
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::{Definition, DeploymentReport};

@@ -1,4 +1,4 @@
-//! Combines the reports of a machine's services into the one that servers receive. Does no I/O. Internal.
+//! Combines the reports of a machine's services into the one that servers receive. Does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Adds what `unit`, `unit-file` and a port drain need to the steps of a service. Internal.
+//! Adds what `unit`, `unit-file` and a port drain need to the steps of a service.
 //!
 //! Those keys supply ordinary `systemctl` commands when the definition is read, so the sequence treats all services alike.
 

@@ -1,4 +1,4 @@
-//! The definition of a deployment. Internal.
+//! The definition of a deployment.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

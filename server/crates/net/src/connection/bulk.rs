@@ -59,7 +59,6 @@ impl Bulk {
         self.session.as_ref().map(|session| session.member)
     }
 
-    #[doc(hidden)]
     pub fn clearance(&self) -> Clearance {
         self.session.as_ref().map(|session| session.clearance()).unwrap_or_default()
     }

@@ -23,7 +23,6 @@ const MIN_ID_PREFIX: usize = 6;
 ///
 /// # Errors
 /// Fails if `dir` has no current CA key or the invitation cannot be stored.
-#[doc(hidden)] // internal
 pub fn create_invitation(
     dir: &Path,
     addr: &HostPort,
@@ -49,8 +48,7 @@ pub fn invitations(dir: &Path) -> Result<Vec<InvitationOut>, ClusterError> {
     Ok(labelled_invitations(dir)?.into_iter().map(|open| open.record).collect())
 }
 
-/// Like [`invitations`], with their labels. Internal.
-#[doc(hidden)]
+/// Like [`invitations`], with their labels.
 pub fn labelled_invitations(dir: &Path) -> Result<Vec<Labelled<InvitationOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     authority.invitations().list().map_err(|error| ClusterError::File(cluster_dir, error))
@@ -84,8 +82,7 @@ pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
     members_of(&authority).map_err(|error| ClusterError::File(cluster_dir, error))
 }
 
-/// Like [`members`], with their labels. Internal.
-#[doc(hidden)]
+/// Like [`members`], with their labels.
 pub fn labelled_members(dir: &Path) -> Result<Vec<Labelled<MemberOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_ca(dir)?;
     let label = |record: MemberOut| Ok(Labelled { labels: authority.registry().labels(record.machine)?, record });
@@ -93,11 +90,10 @@ pub fn labelled_members(dir: &Path) -> Result<Vec<Labelled<MemberOut>>, ClusterE
     members.map_err(|error| ClusterError::File(cluster_dir, error))
 }
 
-/// Adds labels to a member's next certificate, and returns all that it will have. Blocking. Internal.
+/// Adds labels to a member's next certificate, and returns all that it will have. Blocking.
 ///
 /// # Errors
 /// Fails if `dir` has no current CA key, the machine is unknown or revoked, or the labels are too long.
-#[doc(hidden)]
 pub fn add_labels(dir: &Path, machine: PeerId, added: &Labels) -> Result<Labels, LabellingError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     let failed = |error| ClusterError::File(cluster_dir.clone(), error);
@@ -111,7 +107,6 @@ pub fn add_labels(dir: &Path, machine: PeerId, added: &Labels) -> Result<Labels,
     Ok(labels)
 }
 
-#[doc(hidden)]
 #[derive(Debug, thiserror::Error)]
 pub enum LabellingError {
     #[error(transparent)]
@@ -198,7 +193,6 @@ pub fn revoke(dir: &Path, id: &str) -> Result<Revoked, ClusterError> {
 }
 
 /// Like [`revoke`], for a machine that is not suspect: its invitation stays valid. Blocking.
-#[doc(hidden)] // internal
 pub fn retire(dir: &Path, machine: PeerId) -> Result<Revoked, ClusterError> {
     let (authority, cluster_dir, lock) = lock_current_ca(dir)?;
     authority.invitations().forget_use(machine).map_err(|error| ClusterError::File(cluster_dir, error))?;

@@ -1,4 +1,4 @@
-//! Which confidential names the other end of a connection may read. Internal.
+//! Which confidential names the other end of a connection may read.
 
 use rustls::pki_types::CertificateDer;
 use shared::wire::labels::Labels;

@@ -46,7 +46,6 @@ pub enum CredentialsError {
     #[error("failed to create a certificate")]
     Certificate(#[from] rcgen::Error),
     /// From release 0.1.0. Replaced by [`Self::Malformed`], which cannot quote its input.
-    #[doc(hidden)]
     #[error("failed to parse a certificate")]
     Pem(#[from] rustls::pki_types::pem::Error),
     #[error("failed to parse a cluster certificate")]

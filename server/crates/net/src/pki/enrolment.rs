@@ -220,7 +220,6 @@ impl Applicant {
     }
 
     /// Reads one request, and fails if it is malformed or the connection breaks or times out.
-    #[doc(hidden)] // internal
     pub async fn receive(self) -> io::Result<Application> {
         let Self { stream, authority } = self;
         let binding = binding(stream.get_ref().1)?;
@@ -231,7 +230,6 @@ impl Applicant {
 }
 
 /// A request for enrolment or renewal that has yet to be answered.
-#[doc(hidden)] // internal
 #[derive(Debug)]
 pub struct Application {
     stream: Framed<Box<TlsStream<TcpStream>>, LengthDelimitedCodec>,

@@ -26,9 +26,7 @@ use crate::tls::{TrustError, load};
 
 pub const CERTIFICATE: &str = "tls.crt";
 pub const KEY: &str = "tls.key";
-#[doc(hidden)] // internal
 pub const CA_CERTIFICATE: &str = "tls-ca.crt";
-#[doc(hidden)] // internal
 pub const CA_KEY: &str = "tls-ca.key";
 const BACKUP_SUFFIX: &str = ".previous";
 /// Validity period. Some systems reject longer ones (Apple support article 103214).
@@ -97,7 +95,6 @@ pub fn files_with_host_names(
 }
 
 /// Returns whether the certificate in `dir` comes with the CA's, which those up to Grapevine 0.4.0 do not. Blocking.
-#[doc(hidden)] // internal
 pub fn is_from_ca(dir: &Path) -> bool {
     let [chain, ca] =
         [CERTIFICATE, CA_CERTIFICATE].map(|name| load(&dir.join(name), pem::certificates).unwrap_or_default());

@@ -29,8 +29,7 @@ pub struct PeerEndpoint {
     pub bound: SocketAddr,
 }
 
-/// Who may read a confidential version. Internal.
-#[doc(hidden)]
+/// Who may read a confidential version.
 #[derive(Debug)]
 pub struct Restriction {
     pub seal: Seal,
@@ -50,38 +49,29 @@ pub trait Observer: Debug + Send + Sync {
     fn state_was_damaged(&self, aside: &Path, why: &PeerError);
     /// Called for each blob transfer event, from the transfer threads.
     fn content(&self, _at: PeerEndpoint, _event: &ContentEvent) {}
-    /// Called when the download of a version stalls. Internal.
-    #[doc(hidden)]
+    /// Called when the download of a version stalls.
     fn stalled(&self, at: PeerEndpoint, update: &Arc<FileUpdate>, stalled: &Stalled) {
         self.content(at, &ContentEvent::Waits { update: Arc::clone(update), reason: stalled.reason.clone() });
     }
-    /// Called when the download of a candidate stalls. Internal.
-    #[doc(hidden)]
+    /// Called when the download of a candidate stalls.
     fn candidate_stalled(&self, _update: &Arc<FileUpdate>, _stalled: &Stalled) {}
-    /// Like [`Self::content`], for the candidates of staged rollouts. Internal.
-    #[doc(hidden)]
+    /// Like [`Self::content`], for the candidates of staged rollouts.
     fn candidate_content(&self, _event: &ContentEvent) {}
-    /// Returns where a version or candidate that is about to be downloaded is deployed. Internal.
-    #[doc(hidden)]
+    /// Returns where a version or candidate that is about to be downloaded is deployed.
     fn destination(&self, _update: &FileUpdate) -> Option<Destination> {
         None
     }
-    /// Called when the download of a version or candidate needs `bytes` that do not fit. Internal.
-    #[doc(hidden)]
+    /// Called when the download of a version or candidate needs `bytes` that do not fit.
     fn request_room(&self, _update: &FileUpdate, _bytes: u64) {}
     /// Called before a confidential version is reported, which has no content then, and when the machine's labels
-    /// change. Called without a restriction for the update that ends the file's confidential versions. Internal.
-    #[doc(hidden)]
+    /// change. Called without a restriction for the update that ends the file's confidential versions.
     fn confidential(&self, _update: &Arc<FileUpdate>, _restriction: Option<&Restriction>) {}
-    /// Called with the content of a confidential version, and again for each later signature. Internal.
-    #[doc(hidden)]
+    /// Called with the content of a confidential version, and again for each later signature.
     fn opened(&self, _update: &Arc<FileUpdate>, _seal: (&Seal, Opening), _signature: Option<&Signature>) {}
     /// Called with a new download filter, and the entries that it or the former one deploys, or that only one of them
-    /// wants. Internal.
-    #[doc(hidden)]
+    /// wants.
     fn selected(&self, _follow: &Follow, _entries: &[(Arc<FileUpdate>, Option<Signature>)]) {}
-    /// Called after the peer has refused a link, because the peer at `addr` belongs to another fleet. Internal.
-    #[doc(hidden)]
+    /// Called after the peer has refused a link, because the peer at `addr` belongs to another fleet.
     fn refused_fleet(&self, _addr: SocketAddr) {}
     /// Called while signatures are required: before [`Self::started`], and after each revocation or CA key rotation.
     fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {}

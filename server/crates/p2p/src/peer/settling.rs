@@ -65,8 +65,7 @@ impl PeerStatus {
         Unfinished { in_progress, failed }
     }
 
-    /// Removes a file from [`Self::backlog`]. Internal.
-    #[doc(hidden)]
+    /// Removes a file from [`Self::backlog`].
     pub fn excuse(&self, file: &FileId) {
         self.0.iter().for_each(|tracker| tracker.finish_backlog(file, Version(u64::MAX)));
     }
@@ -77,24 +76,20 @@ impl PeerStatus {
         Unfinished { in_progress, failed }
     }
 
-    #[doc(hidden)]
     pub fn active_conditions(&self) -> Vec<ConditionCode> {
         self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
     }
 
     /// Counts the servers that list the peer as online.
-    #[doc(hidden)] // internal
     pub fn servers(&self) -> usize {
         self.0.as_ref().map_or(0, |tracker| tracker.accepted_by.lock().len())
     }
 
-    #[doc(hidden)]
     pub fn zoning(&self) -> Arc<Zoning> {
         self.0.as_ref().map(|tracker| Arc::clone(&tracker.zoning)).unwrap_or_default()
     }
 
     /// Measures the file systems that hold releases. Blocking.
-    #[doc(hidden)]
     pub fn deployment_disks(&self) -> Vec<Disk> {
         self.0.as_ref().map(|tracker| tracker.deployment_disks()).unwrap_or_default()
     }

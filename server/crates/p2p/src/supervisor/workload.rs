@@ -1,4 +1,4 @@
-//! What the local peers run beside the overlay, as in `serve --demo`. Internal.
+//! What the local peers run beside the overlay, as in `serve --demo`.
 
 use std::fmt::Debug;
 use std::io;

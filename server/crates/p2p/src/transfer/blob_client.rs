@@ -112,11 +112,10 @@ impl BlobClient {
         if found == peer { Ok(client) } else { Err(BlobClientError::Another) }
     }
 
-    /// Keeps the client only if the peer may learn the hashes of a blob with one of these selectors. Internal.
+    /// Keeps the client only if the peer may learn the hashes of a blob with one of these selectors.
     ///
     /// # Errors
     /// Otherwise the peer counts as lacking the blob.
-    #[doc(hidden)]
     pub fn cleared_for(self, selectors: &[Labels]) -> Result<Self, BlobClientError> {
         let clearance = self.bulk.clearance();
         if selectors.iter().any(|readers| clearance.may_read(readers)) { Ok(self) } else { Err(BlobClientError::Lacks) }

@@ -18,8 +18,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) const NO_SPACE: &str = "not enough disk space or quota";
 
-/// A download that is stalled, and will be retried. Internal.
-#[doc(hidden)]
+/// A download that is stalled, and will be retried.
 #[derive(Debug, Clone)]
 pub struct Stalled {
     pub cause: Cause,
@@ -27,7 +26,6 @@ pub struct Stalled {
     pub reason: String,
 }
 
-#[doc(hidden)] // internal
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     /// This machine's disk is full or has failed, which no other peer can resolve.

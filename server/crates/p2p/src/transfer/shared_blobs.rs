@@ -54,7 +54,6 @@ impl SharedBlobs {
         Self { cache: store.is_shared().then(|| store.clone()), store: Some(store.clone()), ..self.clone() }
     }
 
-    #[doc(hidden)]
     pub fn zoning(&self) -> &Arc<Zoning> {
         &self.zoning
     }

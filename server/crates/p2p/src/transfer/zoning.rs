@@ -1,4 +1,4 @@
-//! The zone of a process, and the content that it exchanges with other zones. Internal.
+//! The zone of a process, and the content that it exchanges with other zones.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

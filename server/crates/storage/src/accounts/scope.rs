@@ -1,4 +1,4 @@
-//! Tokens that reach only some of their user's names. Internal.
+//! Tokens that reach only some of their user's names.
 //!
 //! The patterns follow the hash in [`Token::secret_hash`]. A release that knows no scopes cannot parse that, so it
 //! rejects the token instead of granting it everything, and keeps the patterns if it rewrites the accounts.

@@ -18,7 +18,6 @@ pub trait Bucket: Debug + Send + Sync {
     fn get<'a>(&'a self, key: &'a str) -> Request<'a, Option<Object>>;
 
     /// Returns the size of an object, if it exists. Override it with a request that starts no download.
-    #[doc(hidden)] // internal
     fn size_bytes<'a>(&'a self, key: &'a str) -> Request<'a, Option<u64>> {
         Box::pin(async move { Ok(self.get(key).await?.map(|object| object.size_bytes)) })
     }

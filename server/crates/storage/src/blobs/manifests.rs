@@ -77,8 +77,7 @@ pub fn load_cached(blob_dir: &Path, name: ManifestHash, content: ContentHash, si
     Manifest::of_one_chunk(name, content, size_bytes).or_else(read)
 }
 
-/// Returns the cached manifest, whatever its hash. Performs blocking I/O. Internal.
-#[doc(hidden)]
+/// Returns the cached manifest, whatever its hash. Performs blocking I/O.
 pub fn load_any(blob_dir: &Path, content: ContentHash) -> Option<Manifest> {
     parse_valid(&fs::read(path(blob_dir, content)).ok()?, content)
 }

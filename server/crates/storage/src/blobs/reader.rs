@@ -32,8 +32,7 @@ pub struct BlobRange {
     pub part: Range<u64>,
 }
 
-/// The state of a blob that is arriving from the shared bucket or from a client. Internal.
-#[doc(hidden)]
+/// The state of a blob that is arriving from the shared bucket or from a client.
 #[derive(Debug, Clone, Default)]
 pub struct Arrival {
     /// The incomplete blob and its manifest, once it has begun to arrive.

@@ -29,8 +29,7 @@ use crate::blobs::sharing::{Completed, Sharing};
 use crate::blobs::temporary::Temporary;
 use crate::blobs::upload::Upload;
 
-/// Stands for the SHA-256 of a blob from a delta upload, until it is computed for a download. Internal.
-#[doc(hidden)]
+/// Stands for the SHA-256 of a blob from a delta upload, until it is computed for a download.
 pub const UNCOMPUTED_SHA256: [u8; 32] = [0; 32];
 
 /// Bytes buffered before hashing and writing. Larger writes showed no gain in an external measurement.
@@ -109,8 +108,7 @@ impl StagedBlob {
         self.temporary.path()
     }
 
-    /// Opens the blob for reading. Performs blocking I/O. Internal.
-    #[doc(hidden)]
+    /// Opens the blob for reading. Performs blocking I/O.
     pub fn open(&self) -> io::Result<Blob> {
         Ok(directory::open_path(self.path())?)
     }

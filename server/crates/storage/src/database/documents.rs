@@ -14,7 +14,6 @@ pub const SESSIONS: &str = "sessions";
 pub const ROSTER: &str = "roster";
 
 /// Returns the name of the document with a machine's last reports.
-#[doc(hidden)]
 pub fn last_reports(machine: PeerId) -> String {
     format!("reports {machine}")
 }
@@ -44,7 +43,6 @@ impl SharedDb {
     }
 
     /// Returns up to `limit` of the documents `names` whose revisions are not `known`.
-    #[doc(hidden)]
     pub async fn changed_documents(
         &self,
         names: Vec<String>,
@@ -65,7 +63,6 @@ impl SharedDb {
         .await
     }
 
-    #[doc(hidden)]
     pub async fn delete_documents(&self, names: Vec<String>) -> Result<(), DbError> {
         if names.is_empty() {
             return Ok(());
@@ -75,7 +72,6 @@ impl SharedDb {
     }
 
     /// Replaces a document with the text that `edit` returns, excluding other writers meanwhile.
-    #[doc(hidden)]
     pub async fn edit_named_document<T, E>(
         &self,
         name: String,

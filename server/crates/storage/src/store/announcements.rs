@@ -1,5 +1,5 @@
 //! Stores what has been announced about each name, and the messages that have yet to be delivered, so that neither a restart
-//! nor another host repeats or loses one. Internal.
+//! nor another host repeats or loses one.
 
 use grapevine_control::wire::notification::{Announced, Backlogs};
 use grapevine_control::wire::releases::Note;
@@ -16,7 +16,6 @@ use crate::store::{Store, metadata, notes};
 /// Key in `meta` for the [`Backlogs`].
 const BACKLOGS: &str = "notifications";
 
-#[doc(hidden)] // internal
 impl Store {
     pub async fn announced(&self, file: FileId) -> Result<Announced, StoreError> {
         Ok(self.db.read(move |sql| load(sql, &key(&file))).await?)

@@ -173,7 +173,6 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the request is refused, or on a database or I/O error.
-    #[doc(hidden)] // internal
     pub async fn commit(&self, request: Request, mut content: Content) -> Result<Outcome, CommitError> {
         let object = match &mut content {
             Content::Upload(new) => self.store_object(&mut new.received).await?,
@@ -191,7 +190,6 @@ impl Store {
     ///
     /// # Errors
     /// Returns the refusal that a commit would get now, or a database error.
-    #[doc(hidden)] // internal
     pub async fn check_commit(&self, request: Request, hash: Option<ContentHash>) -> Result<(), CommitError> {
         // A transaction, because locking a name applies the deletions that only the peers remember.
         self.change(None, move |inner, sql| {
@@ -206,7 +204,6 @@ impl Store {
     ///
     /// # Errors
     /// Fails if another request had the key, or the target has been deleted.
-    #[doc(hidden)] // internal
     pub async fn replay_promotion(&self, request: &Request) -> Result<Option<Outcome>, StoreError> {
         let Some(key) = request.key.clone() else { return Ok(None) };
         let user = request.user.clone();
@@ -219,7 +216,6 @@ impl Store {
     /// # Errors
     /// Returns [`StoreError::KeyInUse`] while a request to any host has claimed the key, [`StoreError::NotFound`] if
     /// there was no such commit, and [`StoreError::KeySpent`] if its file has been deleted.
-    #[doc(hidden)] // internal
     pub async fn outcome(&self, user: UserId, key: String) -> Result<Outcome, StoreError> {
         // A claim ends after its commit, so in this order a commit cannot slip between the two reads.
         let is_claimed = match &self.inner.host {

@@ -76,8 +76,7 @@ impl Store {
         Ok(opened?)
     }
 
-    /// Opens a version's blob for random access. Only its size is checked. Internal.
-    #[doc(hidden)]
+    /// Opens a version's blob for random access. Only its size is checked.
     pub async fn open_blob(&self, file: &FileRecord) -> Result<Blob, StoreError> {
         self.open_content(file, 0..0).await?;
         let hash = file.content.ok_or(StoreError::NotFound)?;
@@ -97,8 +96,7 @@ impl Store {
         }
     }
 
-    /// Starts the download of [`Self::cache_blob`], if one is needed, and returns its progress. Internal.
-    #[doc(hidden)]
+    /// Starts the download of [`Self::cache_blob`], if one is needed, and returns its progress.
     pub fn follow_blob(&self, content: ContentHash, size_bytes: u64) -> Option<watch::Receiver<Arrival>> {
         self.inner.host.as_ref()?.cache.follow(content, size_bytes)
     }

@@ -52,7 +52,6 @@ pub struct DeltaWriter {
     is_sharing: bool,
 }
 
-#[doc(hidden)] // internal
 impl Store {
     /// Starts receiving a delta upload to `name` of at most `bytes_max` bytes.
     pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
@@ -89,7 +88,6 @@ impl Store {
     }
 
     /// Returns whether no host of release 0.2.0 is running, which knows neither layered blobs nor confidential names.
-    #[doc(hidden)]
     pub async fn are_hosts_upgraded(&self) -> Result<bool, StoreError> {
         let Some(host) = &self.inner.host else { return Ok(true) };
         Ok(host.objects.are_hosts_upgraded().await?)
@@ -109,7 +107,6 @@ impl DeltaWriter {
 
     /// Lets the origin peer serve the new chunks as they arrive, unless they are too few. Those of the latest version are
     /// left out, because they may not be written at all.
-    #[doc(hidden)]
     pub async fn watch(&mut self, manifest: Manifest) -> Result<Option<watch::Receiver<Arrival>>, DeltaError> {
         let mut skipped = BitSet::default();
         let mut new_bytes = 0;

@@ -1,4 +1,4 @@
-//! Stores the results of deployments: the versions that machines run, and how each version fared. Internal.
+//! Stores the results of deployments: the versions that machines run, and how each version fared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -65,12 +65,10 @@ impl DeploymentChanges {
 }
 
 impl Store {
-    #[doc(hidden)]
     pub async fn record_deployments(&self, changes: DeploymentChanges) -> Result<(), StoreError> {
         Ok(self.db.write(move |sql| changes.commit(sql)).await?)
     }
 
-    #[doc(hidden)]
     pub async fn live_releases(&self) -> Result<Vec<(PeerId, LiveRelease)>, StoreError> {
         let read =
             |row: &dyn Row| Ok((row.parsed(0)?, LiveRelease { file: row.parsed(1)?, version: version(row, 2)? }));
@@ -78,7 +76,6 @@ impl Store {
     }
 
     /// Returns the results of those `versions` of a file that have any. The caller checks access to the file.
-    #[doc(hidden)]
     pub async fn version_results(
         &self,
         file: FileId,

@@ -163,7 +163,6 @@ impl Store {
     }
 
     /// Records that the origin peer accepts only updates that a server of its cluster has signed.
-    #[doc(hidden)] // internal
     pub fn note_signatures_required(&self) {
         self.inner.divergence.lock().are_signed = true;
     }

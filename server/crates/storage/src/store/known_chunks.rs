@@ -104,7 +104,6 @@ impl Store {
     /// Returns the block checksums of ascending `chunks` of `version`, or none if it cannot be read.
     ///
     /// The data is not verified: a damaged block matches nothing in an upload, so the client sends that part.
-    #[doc(hidden)] // internal
     pub async fn block_checksums(&self, version: FileRecord, chunks: Vec<u32>) -> Vec<Checksums> {
         let Some(base) = self.open_base(version).await else { return Vec::new() };
         let compute = move || {
@@ -157,20 +156,17 @@ impl KnownChunks {
     }
 
     /// Returns the hashes in the order of the content, beginning with the [`Self::base_chunks`] of the latest version.
-    #[doc(hidden)] // internal
     pub fn ordered_hashes(&self) -> Vec<[u8; 32]> {
         let mut hashes = Vec::with_capacity(self.manifests().map(|manifest| manifest.chunks() as usize).sum());
         hashes.extend(self.manifests().flat_map(Manifest::hashes).map(|hash| hash.0));
         hashes
     }
 
-    #[doc(hidden)] // internal
     pub fn base_chunks(&self) -> u32 {
         self.latest.as_ref().map_or(0, |base| base.manifest.chunks())
     }
 
-    /// Returns each hash once, in ascending order. Internal.
-    #[doc(hidden)]
+    /// Returns each hash once, in ascending order.
     pub fn sorted_hashes(&self) -> Vec<[u8; 32]> {
         let mut hashes = self.ordered_hashes();
         hashes.sort_unstable();

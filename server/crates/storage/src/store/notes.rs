@@ -1,4 +1,4 @@
-//! Stores who published each version and why, and the staged rollouts that did not become versions. Internal.
+//! Stores who published each version and why, and the staged rollouts that did not become versions.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -27,7 +27,6 @@ pub struct VersionNotes {
 
 impl Store {
     /// Returns the notes of those `versions` of a file that have any. The caller checks access to the file.
-    #[doc(hidden)]
     pub async fn notes(
         &self,
         file: FileId,

@@ -1,4 +1,4 @@
-//! Stores restarts, drains and ties. They are in `meta`, where older releases ignore them. Internal.
+//! Stores restarts, drains and ties. They are in `meta`, where older releases ignore them.
 
 use grapevine_control::wire::order::{StandingOrder, StandingOrders};
 use grapevine_control::wire::set::{Tie, tie};
@@ -13,20 +13,17 @@ use crate::store::Store;
 use crate::store::error::StoreError;
 
 impl Store {
-    #[doc(hidden)] // internal
     pub async fn standing_orders(&self) -> Result<StandingOrders, StoreError> {
         Ok(self.db.read(load_all).await?)
     }
 
     /// Returns whether a host up to Grapevine 0.5.0 shares the database. It would split a set, and free a drained machine's slot.
-    #[doc(hidden)] // internal
     pub async fn has_host_without_orders(&self) -> Result<bool, StoreError> {
         let select = "SELECT EXISTS (SELECT FROM hosts WHERE schema_version < 3)";
         Ok(self.shared_db().is_some() && self.db.read(move |sql| sql.scalar(select, &[])).await?)
     }
 
     /// Raises a service's restart counter above its stored value and above `known`, which machines have.
-    #[doc(hidden)] // internal
     pub async fn order_restart(&self, service: String, known: u64) -> Result<(), StoreError> {
         let write = move |sql: &dyn Sql| {
             let now_ms = sql.now_ms()?;
@@ -39,7 +36,6 @@ impl Store {
     }
 
     /// Lets `--now` cover a service's latest restart.
-    #[doc(hidden)] // internal
     pub async fn hurry_restart(&self, service: String) -> Result<(), StoreError> {
         let write = move |sql: &dyn Sql| {
             let counter = load_all(sql)?.restarts.get(&service).copied().unwrap_or(0);
@@ -51,7 +47,6 @@ impl Store {
     }
 
     /// Stores `drain` with a time after its own and after that of the machine's previous one.
-    #[doc(hidden)] // internal
     pub async fn order_drain(&self, machine: PeerId, mut drain: Hold) -> Result<(), StoreError> {
         let write = move |sql: &dyn Sql| {
             let now_ms = sql.now_ms()?;

@@ -1,4 +1,4 @@
-//! Keeps an upload until its set is published. A file has at most one. Internal.
+//! Keeps an upload until its set is published. A file has at most one.
 //!
 //! It is stored as the candidate of the file's candidate, and so has the file's readers and is found by every clean-up.
 
@@ -19,7 +19,6 @@ const LIFETIME_MS: u64 = 24 * 3_600_000;
 
 impl Store {
     /// Stores `new` for a later set, in place of the file's earlier upload. Not cancel safe.
-    #[doc(hidden)] // internal
     pub async fn park(&self, file: FileRecord, mut new: NewContent) -> Result<(), StoreError> {
         let object = self.store_object(&mut new.received).await?;
         self.change(object, move |inner, sql| {

@@ -1,4 +1,4 @@
-//! Stores policies, and recovers those that a restored catalogue lacks from the records that machines keep. Internal.
+//! Stores policies, and recovers those that a restored catalogue lacks from the records that machines keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,6 @@ use crate::store::{Store, lock_if_owner, names, search};
 
 impl Store {
     /// The caller checks access to the file.
-    #[doc(hidden)]
     pub async fn policy(&self, file: FileId) -> Result<Option<Policy>, StoreError> {
         Ok(self.db.read(move |sql| load(sql, &file)).await?)
     }
@@ -32,7 +31,6 @@ impl Store {
     ///
     /// # Errors
     /// Fails if `user` is not the owner, or on a database error.
-    #[doc(hidden)]
     pub async fn set_policy(
         &self,
         file: FileId,
@@ -49,7 +47,6 @@ impl Store {
     }
 
     /// Returns the policy of the file that has `name`, or else the one that awaits the name's first version.
-    #[doc(hidden)] // internal
     pub async fn named_policy(&self, name: QualifiedName) -> Result<Option<Policy>, StoreError> {
         let read = move |sql: &dyn Sql| match search::named(sql, &name, 1)?.pop() {
             Some(file) => load(sql, &file.id),
@@ -59,7 +56,6 @@ impl Store {
     }
 
     /// Sets or clears the policy of a name, which need not have a version yet.
-    #[doc(hidden)] // internal
     pub async fn set_named_policy(&self, name: QualifiedName, policy: Option<Policy>) -> Result<(), StoreError> {
         let inner = Arc::clone(&self.inner);
         let set = move |sql: &dyn Sql| {
@@ -79,7 +75,6 @@ impl Store {
 
     /// Adopts those of `records` that this installation has signed, and that are newer than the catalogue. Returns
     /// whether there were any.
-    #[doc(hidden)] // internal
     pub async fn recover_policies(&self, records: BTreeSet<PolicyRecord>) -> Result<bool, StoreError> {
         if records.is_empty() {
             return Ok(false);

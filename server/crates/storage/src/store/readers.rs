@@ -1,4 +1,4 @@
-//! Stores which machines may read each confidential file, and seals its events as they leave the outbox. Internal.
+//! Stores which machines may read each confidential file, and seals its events as they leave the outbox.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -91,7 +91,6 @@ impl PeerSeals {
 
 impl Store {
     /// Records a control record or sealed deletion of the origin peer. Must precede [`Store::heard`].
-    #[doc(hidden)]
     pub fn heard_seal(&self, update: &FileUpdate, seal: &Seal, opening: Option<Opening>) {
         let mut seals = self.inner.peer_seals.lock();
         let opening = opening.or_else(|| seals.0.get(&update.file).filter(|known| known.seal == *seal)?.opening);
@@ -100,7 +99,6 @@ impl Store {
     }
 
     /// Returns this server's confidential versions among `entries` whose hashes no reader has supplied yet.
-    #[doc(hidden)]
     pub fn unopened(&self, entries: &[Arc<FileUpdate>]) -> Vec<Arc<FileUpdate>> {
         let seals = self.inner.peer_seals.lock();
         let own = entries.iter().filter(|update| update.origin == self.node() && !update.deleted);
@@ -108,13 +106,11 @@ impl Store {
     }
 
     /// Returns the selector of a confidential file. The caller checks access to the file.
-    #[doc(hidden)]
     pub async fn readers(&self, file: FileId) -> Result<Option<Labels>, StoreError> {
         Ok(self.db.read(move |sql| of_file(sql, &file)).await?)
     }
 
     /// Returns the selector that a publication would get if it were committed now. `latest` is the name's version.
-    #[doc(hidden)]
     pub async fn expected_readers(
         &self,
         name: QualifiedName,
@@ -130,7 +126,6 @@ impl Store {
     }
 
     /// Returns the selector of each file that has a version with `content`. That of a public file is empty.
-    #[doc(hidden)]
     pub async fn readers_of_content(&self, content: ContentHash) -> Result<Vec<Labels>, StoreError> {
         // Also finds the file of a candidate's placeholder.
         let select = "SELECT DISTINCT r.labels FROM versions v LEFT JOIN readers r ON r.file = replace(v.file, ?2, '')
@@ -140,7 +135,6 @@ impl Store {
     }
 
     /// Returns the opening of the control record of a file's latest version.
-    #[doc(hidden)]
     pub async fn opening(&self, file: FileId) -> Result<Option<Opening>, StoreError> {
         let read = move |sql: &dyn Sql| {
             let salt =

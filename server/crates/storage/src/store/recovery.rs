@@ -57,13 +57,11 @@ impl Store {
     }
 
     /// Records whether recovered content is a directory. Must precede [`Store::bring_back`].
-    #[doc(hidden)]
     pub async fn set_recovered_kind(&self, content: ContentHash, is_directory: bool) -> Result<(), StoreError> {
         Ok(self.db.write(move |sql| set_kind(sql, content, is_directory)).await?)
     }
 
     /// Records that no peer has supplied a bad blob, and prunes the superseded versions that never had it.
-    #[doc(hidden)]
     pub async fn repair_failed(&self, content: ContentHash) -> Result<(), StoreError> {
         self.inner.bad_blobs.tried(content);
         let select = "SELECT DISTINCT v.file FROM versions v JOIN files f ON f.id = v.file
@@ -82,7 +80,6 @@ impl Store {
     }
 
     /// Returns the number of bad blobs that no peer has been asked for yet, or that are being fetched.
-    #[doc(hidden)]
     pub fn pending_repairs(&self) -> usize {
         self.inner.bad_blobs.untried()
     }

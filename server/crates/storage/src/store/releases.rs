@@ -1,4 +1,4 @@
-//! Reads what the catalogue knows about deployed names. Internal.
+//! Reads what the catalogue knows about deployed names.
 
 use grapevine_base::clock;
 use grapevine_control::wire::policy::Policy;
@@ -39,14 +39,12 @@ impl Release {
 impl Store {
     /// # Errors
     /// Returns [`StoreError::NotFound`] if the file does not exist or is outside `scope`.
-    #[doc(hidden)]
     pub async fn release(&self, scope: FileScope, file: FileId) -> Result<Release, StoreError> {
         self.db.read(move |sql| Ok(release(sql, scope.latest(sql, &file)?)?)).await
     }
 
     /// Scans the next `limit` files that a machine has ever deployed, in the order of their IDs. Returns those in
     /// `scope`, and the last ID unless the scan is complete.
-    #[doc(hidden)]
     pub async fn releases(
         &self,
         scope: FileScope,

@@ -1,4 +1,4 @@
-//! Stores staged rollouts. A file has at most one. Internal.
+//! Stores staged rollouts. A file has at most one.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -23,7 +23,6 @@ use crate::store::{Store, StoreInner, announcements, candidate_blob, notes, orde
 const PULSE: &str = "rollout_pulse";
 
 /// Supplies the notification that is committed together with a rollout's change of state.
-#[doc(hidden)] // internal
 pub trait RolloutAnnouncer: Send + Sync {
     /// Runs inside the transaction, so it must not use the store.
     fn message(&self, rollout: &Rollout, note: Note) -> Option<Notification>;
@@ -44,14 +43,12 @@ pub struct RolloutSummary {
 
 impl Store {
     /// Returns a file's latest rollout. The caller checks access to the file.
-    #[doc(hidden)]
     pub async fn staged_rollout(&self, file: FileId) -> Result<Option<Rollout>, StoreError> {
         Ok(self.db.read(move |sql| load(sql, &file)).await?)
     }
 
     /// Returns the version that the candidate of a file's open or aborted rollout would become. The caller checks
     /// access to the file.
-    #[doc(hidden)]
     pub async fn candidate(&self, file: FileId) -> Result<Option<FileRecord>, StoreError> {
         let read = move |sql: &dyn Sql| {
             let Some(rollout) = load(sql, &file)?.filter(Rollout::keeps_candidate) else { return Ok(None) };
@@ -64,7 +61,6 @@ impl Store {
     }
 
     /// Records that this host has been stepping the rollouts since `awake_since`, and returns the result.
-    #[doc(hidden)] // internal
     pub async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {
         let renew = move |sql: &dyn Sql| {
             // Locks the row, so that another host cannot overwrite a gap.
@@ -81,7 +77,6 @@ impl Store {
     }
 
     /// Changes the rollout and slots of a file, and of the other members of its set, given the database's time, and returns the result.
-    #[doc(hidden)] // internal
     pub async fn coordinate(
         &self,
         file: FileId,
@@ -101,7 +96,6 @@ impl Store {
 
     /// Changes the rollouts and slots of `files` and of all others that have slots, in one transaction. Publishes a candidate
     /// that has passed.
-    #[doc(hidden)] // internal
     pub async fn change_ledger<T: Send + 'static>(
         &self,
         files: BTreeSet<FileId>,
@@ -143,13 +137,11 @@ impl Store {
 
     /// Announces this host's changes for as long as the caller keeps `announcer`. The reference is weak, because an
     /// announcer holds the store.
-    #[doc(hidden)] // internal
     pub fn announce_rollouts_with<A: RolloutAnnouncer + 'static>(&self, announcer: &Arc<A>) {
         let announcer: Weak<A> = Arc::downgrade(announcer);
         *self.inner.announcer.lock() = Some(announcer);
     }
 
-    #[doc(hidden)]
     pub async fn rollout_summary(&self) -> Result<RolloutSummary, StoreError> {
         let read = |sql: &dyn Sql| {
             let count = |state: &str| {

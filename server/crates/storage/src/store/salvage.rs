@@ -41,7 +41,6 @@ pub struct Salvage {
     donated: BTreeMap<ChunkHash, (Blob, u64)>,
 }
 
-#[doc(hidden)] // internal
 impl Store {
     /// Returns the manifest of a bad blob, if the server has it.
     pub async fn manifest_of_bad(&self, content: ContentHash) -> Result<Option<Manifest>, StoreError> {

@@ -24,8 +24,7 @@ pub(super) struct Computations(Mutex<BTreeMap<ContentHash, watch::Receiver<Optio
 
 impl Store {
     /// Returns the SHA-256 of a version, if it is known or can be computed. The computation outlives this call, and
-    /// its result is stored. Internal.
-    #[doc(hidden)]
+    /// its result is stored.
     pub async fn sha256(&self, file: &FileRecord) -> Option<[u8; 32]> {
         if file.sha256 != Some(UNCOMPUTED_SHA256) {
             return file.sha256;

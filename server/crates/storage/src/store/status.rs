@@ -49,8 +49,7 @@ impl Store {
         self.db.read(find).await
     }
 
-    /// Returns the latest names of those `files` that `owner` has, or had until their deletion. Internal.
-    #[doc(hidden)]
+    /// Returns the latest names of those `files` that `owner` has, or had until their deletion.
     pub async fn names_of(&self, owner: UserId, files: BTreeSet<FileId>) -> Result<Vec<(FileId, String)>, StoreError> {
         let read = move |sql: &dyn Sql| {
             let select = format!(

@@ -1,4 +1,4 @@
-//! Stores the turns of files, and the holds of machines. Internal.
+//! Stores the turns of files, and the holds of machines.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,6 @@ pub struct Agenda {
 }
 
 impl Store {
-    #[doc(hidden)] // internal
     pub async fn agenda(&self) -> Result<Agenda, StoreError> {
         let read = |sql: &dyn Sql| {
             let policies =
@@ -62,13 +61,11 @@ impl Store {
     /// Returns whether the shared database has been restored from a dump since [`Self::mark_database`].
     ///
     /// The mark is the ID of the transaction that wrote it. A restore writes the same row in another transaction.
-    #[doc(hidden)] // internal
     pub async fn is_from_dump(&self) -> Result<bool, StoreError> {
         let select = "SELECT EXISTS (SELECT FROM meta WHERE key = 'written_in' AND value <> xmin::text)";
         Ok(self.shared_db().is_some() && self.db.read(move |sql| sql.scalar(select, &[])).await?)
     }
 
-    #[doc(hidden)] // internal
     pub async fn mark_database(&self) -> Result<(), StoreError> {
         let upsert = "INSERT INTO meta (key, value) VALUES ('written_in', (txid_current() % 4294967296)::text)
                       ON CONFLICT (key) DO UPDATE SET value = excluded.value";
@@ -79,7 +76,6 @@ impl Store {
     }
 
     /// Stores `hold` with a time after its own and after that of the machine's previous one, and returns it.
-    #[doc(hidden)] // internal
     pub async fn set_hold(&self, machine: PeerId, mut hold: Hold) -> Result<Hold, StoreError> {
         let write = move |sql: &dyn Sql| {
             let machine = machine.to_string();

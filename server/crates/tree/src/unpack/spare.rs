@@ -32,8 +32,7 @@ pub fn is_worthwhile(listing: &Listing, live: &Path, previous: &Path) -> bool {
 impl Plan<'_> {
     /// Fills the empty directory `spare` for the tree `live`, which has this plan's content as `listing`, and syncs the files.
     /// Moves the closed files of the plan's earlier tree that nothing has changed since `unpacked`. Copies the others until
-    /// `is_urgent`, because an incomplete spare is valid too. Internal.
-    #[doc(hidden)]
+    /// `is_urgent`, because an incomplete spare is valid too.
     pub fn fill_spare(
         &self,
         [spare, live]: [&Path; 2],

@@ -10,7 +10,6 @@ const HEIGHT: usize = 100;
 
 impl Timeline {
     /// Renders the curves, axis labels and server stages.
-    #[doc(hidden)]
     pub fn html(&self) -> String {
         let axis = self.axis();
         let left = |ms| x_position(axis, ms) / 10;

@@ -59,7 +59,6 @@ impl Planned {
 impl Store {
     /// Like [`Self::commit`], for stored contents of different, existing files. Percentages in their policies refer to
     /// `machines`.
-    #[doc(hidden)] // internal
     pub async fn commit_set(
         &self,
         members: Vec<(Request, Content)>,
