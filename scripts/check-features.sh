@@ -7,6 +7,6 @@ features() { cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed 's/
 
 different=$(comm -23 <(features -p server -p grapevine-test-features -e normal,build) <(features --workspace --exclude web))
 if [ -n "$different" ]; then
-    printf 'error: the tests add features to these packages; add the dev-dependency that does so to server/crates/test-features:\n%s\n' "$different" >&2
+    printf 'error: the tests add features to these packages; add the dev-dependency that does so to server/dev/test-features:\n%s\n' "$different" >&2
     exit 1
 fi

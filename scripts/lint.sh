@@ -12,7 +12,7 @@ have shellcheck || { have apt-get && apt_install shellcheck; } || die "shellchec
 
 # The scripts of release 0.1.0 are exempt. Every other script is checked.
 scripts=(packaging/debian/{postinst,prerm,postrm} packaging/install.sh packaging/openrc/grapevine packaging/test/*.sh scripts/compat/*.sh)
-scripts+=(server/crates/testbed/src/hook.sh scripts/no-services/intercept.sh server/tests/it/applications/systemd.sh packaging/example/static/build.sh)
+scripts+=(server/dev/testbed/src/hook.sh scripts/no-services/intercept.sh server/tests/it/applications/systemd.sh packaging/example/static/build.sh)
 for script in scripts/*.sh; do
     case $(basename "$script" .sh) in
         build | fuzz | pictures | progress | say | test | test-setup | wasm-setup | web-build) ;;

@@ -8,7 +8,7 @@ UNPACKED_FOR_ROOT=/var/cache/grapevine-tools
 # Dependencies that are not unpacked. The C library must match the system's loader, and no test needs the others.
 OMITTED=(libc6 adduser chromium debconf dpkg init-system-helpers libjs-moment-timezone locales logrotate perl postgresql-common)
 
-# find_program NAME: prints its path. server/crates/testbed/src/prerequisites.rs searches the same directories.
+# find_program NAME: prints its path. server/dev/testbed/src/prerequisites.rs searches the same directories.
 find_program() {
     PATH=$UNPACKED/bin:/usr/lib/rabbitmq/bin:$(printf '%s:' /usr/lib/postgresql/*/bin)$PATH:/usr/sbin:/sbin type -P "$1"
 }

@@ -36,7 +36,7 @@ done
 set -- "${filters[@]}"
 
 selected=()
-for dir in dashboard shared server server/crates/*; do
+for dir in shared shared/control web/model server server/client server/{common,dev,hub,peer}/*; do
     package=$(sed -n 's/^name = "\(.*\)"/\1/p;T;q' "$dir/Cargo.toml")
     for source in "$dir"/src "$dir"/tests/*.rs "$dir"/tests/*/main.rs; do
         [ -e "$source" ] || continue
@@ -49,7 +49,7 @@ for dir in dashboard shared server server/crates/*; do
 done
 features=("$WITHOUT_VIEWS")
 for filter; do
-    if may_match dashboard/src/views "$filter"; then features=(); fi
+    if may_match web/model/src/views "$filter"; then features=(); fi
 done
 [ ${#selected[@]} -gt 0 ] || select_all "${features[@]}"
 printf '%s\n' --package=grapevine-test-features "${selected[@]}" "${features[@]}" | sort -u | xargs

@@ -41,7 +41,7 @@ case "$*" in
     "")
         read -ra selection <<<"$(scripts/test-targets.sh)"
         prepare "${selection[@]}"
-        TEST_UNBUILT=$(grep -rh '#\[test\]' dashboard/src/views* | wc -l) exec scripts/test-run.sh "${selection[@]}"
+        TEST_UNBUILT=$(grep -rh '#\[test\]' web/model/src/views* | wc -l) exec scripts/test-run.sh "${selection[@]}"
         ;;
     --slow)
         read -ra selection <<<"$(scripts/test-targets.sh)"

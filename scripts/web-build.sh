@@ -11,7 +11,7 @@
 # (split_*.wasm, chunk_*.wasm; web/src/lazy_modules.rs) and what fetches them (parts.js), and each of them compressed, too (.br, .gz),
 # as the server sends them.
 # Without --dev all names but index.html's carry a hash of the whole build (web-0123456789abcdef.js), so that a browser may
-# keep them for ever (server/crates/api/src/routes/ui.rs lets it) and yet never shows an old page, nor parts of two.
+# keep them for ever (server/hub/api/src/routes/ui.rs lets it) and yet never shows an old page, nor parts of two.
 # OUT is replaced as a whole once everything is built, so half a build is never seen. Where nothing changed since the
 # last time, it does nothing. Needs what scripts/wasm-setup.sh sets up.
 set -euo pipefail
@@ -49,7 +49,7 @@ fingerprint() {
         echo "$PROFILE"
         rustc -V
         if [ "$PROFILE" = wasm-release ]; then wasm-opt --version; fi
-        find web dashboard demo shared/src shared/Cargo.toml server/crates/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
+        find web demo shared/src shared/Cargo.toml shared/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
             -path web/dist -prune -o -type f -print0 |
             LC_ALL=C sort -z | xargs -0 "${SHA256[@]}"
     } | "${SHA256[@]}" | cut -d ' ' -f 1

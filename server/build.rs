@@ -15,12 +15,12 @@ const MIN_WASM_OPT: u32 = 116;
 const SOURCES: &[&str] = &[
     "Cargo.lock",
     "Cargo.toml",
-    "dashboard",
     "demo",
     "scripts",
-    "server/crates/control",
+    "shared/control",
     "shared/src",
     "web/Cargo.toml",
+    "web/model",
     "web/src",
     "web/ui",
 ];

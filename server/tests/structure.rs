@@ -9,7 +9,7 @@ use std::path::Path;
 fn sources() -> BTreeMap<String, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut sources = BTreeMap::new();
-    let mut pending = ["dashboard", "server", "shared", "web"].map(|dir| root.join(dir)).to_vec();
+    let mut pending = ["server", "shared", "web"].map(|dir| root.join(dir)).to_vec();
     while let Some(path) = pending.pop() {
         if path.is_dir() && !path.ends_with("target") {
             pending.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
@@ -88,7 +88,7 @@ fn cycle_check_finds_indirect_cycles() {
 
 #[test]
 fn peer_traffic_goes_through_the_connection_module() {
-    let users = ["server/crates/p2p/", "server/crates/pipeline/src/bridge", "server/crates/net/src/peer_client"];
+    let users = ["server/peer/p2p/", "server/hub/pipeline/src/bridge", "server/common/net/src/peer_client"];
     assert!(users.iter().all(|user| sources().keys().any(|path| path.starts_with(user))));
     assert_none("raw sockets bypass peer authentication", |path, code| {
         users.iter().any(|user| path.starts_with(user))
@@ -98,8 +98,8 @@ fn peer_traffic_goes_through_the_connection_module() {
 
 #[test]
 fn deciding_calls_nothing_that_acts() {
-    let planner = "server/crates/deploy/src/deploy/sequence/planner";
-    let facts = "server/crates/deploy/src/deploy/sequence/facts";
+    let planner = "server/peer/deploy/src/deploy/sequence/planner";
+    let facts = "server/peer/deploy/src/deploy/sequence/facts";
     assert!([planner, facts].iter().all(|module| sources().contains_key(&format!("{module}.rs"))));
 
     assert_none("the planner uses the rest of the sequence", |path, code| {
@@ -116,11 +116,11 @@ fn serialised_types_are_in_wire() {
     // Besides the formats: the IDs inside them, and `--json` reports.
     let allowed = [
         "shared/src/wire",
-        "server/crates/control/src/wire",
+        "shared/control/src/wire",
         "shared/src/ids",
         "shared/src/hybrid_clock",
         "shared/src/sim/",
-        "server/crates/bench",
+        "server/dev/bench",
     ];
     assert_none("Serialize is derived outside shared::wire", |path, code| {
         path.contains("/src/")

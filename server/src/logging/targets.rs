@@ -142,9 +142,9 @@ mod tests {
     fn every_mapped_module_exists() {
         for (module, _) in STABLE_TARGETS.iter().chain(FORMER_PATHS) {
             let (name, path) = module.split_once("::").unwrap_or((module, "lib"));
-            let dir = name.strip_prefix("grapevine_").map(|name| format!("crates/{name}/")).unwrap_or_default();
-            let file = format!("{dir}src/{}.rs", path.replace("::", "/"));
-            assert!(Path::new(env!("CARGO_MANIFEST_DIR")).join(file).exists(), "{module}");
+            let file = format!("{}/src/{}.rs", name.strip_prefix("grapevine_").unwrap_or("."), path.replace("::", "/"));
+            let groups = [".", "common", "hub", "peer"].map(|group| Path::new(env!("CARGO_MANIFEST_DIR")).join(group));
+            assert!(groups.iter().any(|group| group.join(&file).exists()), "{module}");
         }
     }
 }

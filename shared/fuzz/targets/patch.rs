@@ -2,7 +2,7 @@
 //! chunk. The input is also a chunk, which its own patch must reproduce.
 #![no_main]
 
-#[path = "../../../server/crates/p2p/src/transfer/compression.rs"]
+#[path = "../../../server/peer/p2p/src/transfer/compression.rs"]
 #[expect(dead_code, reason = "only the codec is fuzzed")]
 mod compression;
 

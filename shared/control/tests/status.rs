@@ -32,7 +32,7 @@ const PEER: PeerId = PeerId([7; 32]);
 
 /// Asserts that a file of the corpus equals `input`. Delete a stale file to have it written again.
 fn check(name: &str, input: &[u8]) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/fuzz/corpus/status").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/status").join(name);
     if !path.exists() {
         fs::write(&path, input).unwrap();
         panic!("wrote {}; commit it", path.display());
@@ -234,7 +234,7 @@ fn corpus_has_every_message_to_a_machine() {
 
 #[test]
 fn record_of_grapevine_0_4_0_has_no_memberships_and_is_a_prefix_of_the_present_one() {
-    let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-9-0.4.0");
+    let frame = include_bytes!("../../fuzz/corpus/status/report-9-0.4.0");
     let record = unhealthy("down".to_owned());
     assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
     let expected = ToServer::Deployment(DeploymentReport { memberships: Vec::new(), warnings: Vec::new(), ..record });
@@ -243,7 +243,7 @@ fn record_of_grapevine_0_4_0_has_no_memberships_and_is_a_prefix_of_the_present_o
 
 #[test]
 fn record_of_grapevine_0_5_0_has_no_warnings_and_is_a_prefix_of_the_present_one() {
-    let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-9-0.5.0");
+    let frame = include_bytes!("../../fuzz/corpus/status/report-9-0.5.0");
     let record = unhealthy("down".to_owned());
     assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
     let expected = ToServer::Deployment(DeploymentReport { warnings: Vec::new(), ..record });
@@ -252,7 +252,7 @@ fn record_of_grapevine_0_5_0_has_no_warnings_and_is_a_prefix_of_the_present_one(
 
 #[test]
 fn slots_of_grapevine_0_6_0_have_no_vitals_and_are_a_prefix_of_the_present_ones() {
-    let frame = include_bytes!("../../../../shared/fuzz/corpus/status/report-11-0.6.0");
+    let frame = include_bytes!("../../fuzz/corpus/status/report-11-0.6.0");
     let mut report = SlotReport { serial: 9, services: vec![service()], unread: info().deployments };
     assert!(ToServer::Slots(report.clone()).encode().unwrap().starts_with(frame));
 

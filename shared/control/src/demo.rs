@@ -9,8 +9,8 @@ pub const HEALTH_FILE: &str = "healthz";
 /// What the sample's page calls itself.
 pub const FIRST_RELEASE: &str = "the first release";
 
-const PAGE: &str = include_str!("../../../../demo/site/index.html");
-const HEALTH: &str = include_str!("../../../../demo/site/healthz");
+const PAGE: &str = include_str!("../../../demo/site/index.html");
+const HEALTH: &str = include_str!("../../../demo/site/healthz");
 
 /// Returns the directory archive of a release whose page calls itself `title`, which must not contain markup.
 pub fn archive(title: &str, is_broken: bool) -> Vec<u8> {
