@@ -1,4 +1,4 @@
-//! Compatibility with earlier releases, checked against `tests/fixtures`.
+//! Checks against `tests/fixtures` that the data of every release opens, and that the interfaces of the last one remain.
 
 mod command_line;
 mod data_dirs;
@@ -9,6 +9,7 @@ mod installer;
 mod notifications;
 mod output;
 mod postgres;
+mod reloads;
 mod rollouts;
 mod services;
 mod slots;
@@ -31,12 +32,13 @@ const V0_3: Release = Release("0.3.0");
 const V0_4: Release = Release("0.4.0");
 const V0_5: Release = Release("0.5.0");
 const V0_6: Release = Release("0.6.0");
-const RELEASES: [Release; 6] = [V0_1, V0_2, V0_3, V0_4, V0_5, V0_6];
+const V0_7: Release = Release("0.7.0");
+const RELEASES: [Release; 7] = [V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7];
 
 const PACKAGING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging");
 
 impl Release {
-    /// Returns the releases that have the fixture `name`. A release omits a list that it did not extend.
+    /// Returns the releases that have the fixture `name`.
     fn having(name: &str) -> Vec<Self> {
         let releases: Vec<_> = RELEASES.into_iter().filter(|release| release.path(name).exists()).collect();
         assert!(!releases.is_empty(), "no release has {name}");

@@ -1,16 +1,16 @@
 //! Checks that the released commands, flags and TOML keys still exist. Additions pass.
 //!
-//! The tests ask the binary, whose command line may differ from `server::cli::Cli`. A released flag must stay in the
-//! help, at least as a visible alias. The commands come from the snapshots, so the help may list them in any form.
+//! The tests ask the binary. A released flag must stay in the help, at least as a visible alias. The commands come from
+//! the snapshot, so the help may list them in any form.
 
-use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use super::snapshot::{Snapshot, Surface, add};
-use super::{RELEASES, V0_1, V0_5, V0_6};
 
 const DEPLOY_TABLE: &str = "[[peer.deploy]]";
 const SERVICE_TABLES: [&str; 3] = ["[[peer.service]]", "[peer.service.policy]", "[[peer.service.deploy]]"];
+const DRAIN_TABLE: &str = "[peer.service.drain]";
+const HEALTH_TABLE: &str = "[peer.service.health]";
 /// The deployment that `after` names.
 const AWAITED_TABLE: &str = "[[peer.deploy]]\nname = 'ci/base'\npath = '/srv/base'";
 
@@ -68,16 +68,14 @@ fn help_items(help: &str) -> Vec<String> {
 
 #[test]
 fn commands_flags_and_variables_remain() {
-    let snapshots = Snapshot::all("cli.txt");
+    let snapshot = Snapshot::of("cli.txt");
     let mut current = Surface::new();
-    for command in snapshots.iter().flat_map(Snapshot::subjects).collect::<BTreeSet<_>>() {
+    for command in snapshot.subjects() {
         let help = grapevine(command.split(' ').skip(1).chain(["--help"]));
         assert!(help.status.success(), "{command}: {help:?}");
         add(&mut current, command, help_items(&String::from_utf8(help.stdout).unwrap()));
     }
-    for snapshot in &snapshots {
-        snapshot.assert_nothing_removed(&current);
-    }
+    snapshot.assert_nothing_removed(&current);
 }
 
 /// Runs a command with a configuration file, and returns its error message if it fails.
@@ -93,17 +91,14 @@ fn toml_keys_remain() {
     // Keys are checked in every table, values only at the top level and in the table of the chosen command.
     let read = |toml: &str| with_config(toml, ["completions", "bash"]);
     assert!(read("[serve]\nno-such-key = 'json'").unwrap_err().contains("unknown key"));
-    for release in RELEASES {
-        let snapshot = Snapshot::of(release, "toml.txt");
-        let mut lines = Vec::new();
-        let is_command = |table: &&str| *table != DEPLOY_TABLE && !SERVICE_TABLES.contains(table);
-        for table in snapshot.subjects().into_iter().filter(is_command) {
-            lines.extend((table != "[]").then(|| table.to_owned()));
-            let value = if table == "[completions]" { "bash" } else { "json" };
-            lines.extend(snapshot.items(table).iter().map(|key| format!("{key} = '{value}'")));
-        }
-        assert_eq!(read(&lines.join("\n")), Ok(()), "{release:?}");
+    let snapshot = Snapshot::of("toml.txt");
+    let mut lines = Vec::new();
+    for table in snapshot.subjects().into_iter().filter(|table| !table.contains("[peer.")) {
+        lines.extend((table != "[]").then(|| table.to_owned()));
+        let value = if table == "[completions]" { "bash" } else { "json" };
+        lines.extend(snapshot.items(table).iter().map(|key| format!("{key} = '{value}'")));
     }
+    assert_eq!(read(&lines.join("\n")), Ok(()));
 }
 
 /// Gives each key of a deployment, service or policy a valid value.
@@ -112,18 +107,21 @@ fn assignments<'a>(keys: impl IntoIterator<Item = &'a str>) -> String {
     for key in keys {
         let value = match key {
             "after" => "['ci/base']",
-            "canary" | "hard-links" | "one-zone-at-a-time" => "true",
+            "canary" | "delay" | "hard-links" | "one-zone-at-a-time" => "true",
             "check" | "drain" | "health" | "ready" | "reload" | "stop" | "undrain" => "['sh', '-c', 'true']",
+            "headers" => "{ Host = 'shop.example' }",
             "labels" => "'role=web'",
             "max-failures" | "max-parallel" | "stages" => "'50%'",
             "owner" | "group" => "'root'",
             "mode" => "'0755'",
             "path" => "'/srv/site'",
-            "removed" => "false",
+            "port" => "8080",
+            "removed" | "renew-times" | "verify" => "false",
             "shared" => "['uploads']",
-            "soak" | "timeout" => "'2m'",
+            "soak" | "timeout" | "wait" => "'2m'",
             "unit" => "'shop'",
             "unit-file" => "'shop.service'",
+            "url" => "'https://127.0.0.1:1/'",
             _ => "'ci/site'",
         };
         lines.push(format!("{key} = {value}"));
@@ -145,7 +143,7 @@ fn assert_valid_fleet_configuration(toml: &str) {
 
 #[test]
 fn service_keys_remain() {
-    let snapshot = Snapshot::of(V0_5, "toml.txt");
+    let snapshot = Snapshot::of("toml.txt");
     let tables = SERVICE_TABLES.map(|table| format!("{table}\n{}", assignments(snapshot.items(table)))).join("\n");
     let toml = format!("{AWAITED_TABLE}\n{tables}");
     assert_valid_fleet_configuration(&toml);
@@ -153,24 +151,21 @@ fn service_keys_remain() {
 }
 
 #[test]
-fn unit_port_drain_and_url_keys_remain() {
-    let keys = assignments(Snapshot::of(V0_6, "toml.txt").items(SERVICE_TABLES[0]));
-    let health = "health = { url = 'https://127.0.0.1:1/', headers = { Host = 'shop.example' }, verify = false }";
-    let service = format!("[[peer.service]]\nname = 'shop'\ndeploy = 'ci/site=/srv/site'\n{keys}\n{health}");
-    assert_valid_fleet_configuration(&format!("{service}\ndrain = {{ port = 8080 }}"));
-    assert_valid_fleet_configuration(&format!("{service}\ndrain = {{ port = 8080, delay = true }}"));
+fn port_drain_and_url_keys_remain() {
+    let snapshot = Snapshot::of("toml.txt");
+    let tables = [DRAIN_TABLE, HEALTH_TABLE].map(|table| format!("{table}\n{}", assignments(snapshot.items(table))));
+    let service = "[[peer.service]]\nname = 'shop'\nunit = 'shop'\ndeploy = 'ci/site=/srv/site'";
+    assert_valid_fleet_configuration(&format!("{service}\n{}", tables.join("\n")));
 }
 
 #[test]
 fn deployment_keys_remain() {
-    // The first has no deployments, and the other added no key to them.
-    let releases = RELEASES.into_iter().filter(|release| ![V0_1, V0_6].contains(release));
-    let snapshots: Vec<_> = releases.map(|release| Snapshot::of(release, "toml.txt")).collect();
-    let mut keys: BTreeSet<_> = snapshots.iter().flat_map(|snapshot| snapshot.items(DEPLOY_TABLE)).collect();
+    let snapshot = Snapshot::of("toml.txt");
+    let mut keys = snapshot.items(DEPLOY_TABLE);
     assert_valid_fleet_configuration(&deployment_tables(keys.clone()));
 
     // Only a fleet configuration can have this key.
-    keys.remove("labels");
+    keys.retain(|key| *key != "labels");
     let local = format!("[peer]\nport = 0\ndata-dir = 'data'\n{}", deployment_tables(keys));
     assert_eq!(with_config(&local, ["config", "check"]), Ok(()));
     assert!(

@@ -1,5 +1,6 @@
 //! Checks that the data directories and backups of each release open whole. [`super::rollouts`], [`super::turns`],
-//! [`super::services`] and [`super::slots`] run the servers of releases 0.3.0 to 0.6.0, which need their peers.
+//! [`super::services`], [`super::slots`] and [`super::reloads`] run the servers of releases 0.3.0 to 0.7.0, which need
+//! their peers.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

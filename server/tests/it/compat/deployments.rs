@@ -37,7 +37,7 @@ mod slow {
         assert_reused(&unchanged, &original);
         assert_eq!(installation.hooks(), ["check web/site 4", "reload web/site 4"]);
         let environment = installation.read("hook.env");
-        for variable in Snapshot::of(V0_2, "variables.txt").items("hook") {
+        for variable in Snapshot::of("variables.txt").items("hook") {
             assert!(environment.lines().any(|line| line.starts_with(&format!("{variable}="))), "{variable} is not set");
         }
 

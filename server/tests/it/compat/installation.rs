@@ -13,6 +13,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{Release, V0_1, assert_contains, elements, fields};
+use crate::applications::shop::install_stand_ins;
 
 pub(super) struct Installation {
     dir: TempDir,
@@ -81,6 +82,14 @@ impl Installation {
 
     pub(super) fn set(&mut self, variable: &str, value: &str) {
         self.variables.push((variable.to_owned(), value.to_owned()));
+    }
+
+    /// Installs a stand-in for systemd in which `units` are running, as they are during an upgrade.
+    pub(super) fn run_units(&mut self, units: [&str; 2]) {
+        install_stand_ins(self.dir.path());
+        self.set("PATH", &format!("{}:/usr/bin:/bin", self.path("bin").display()));
+        assert!(Command::new(self.path("bin/systemctl")).arg("restart").args(units).status().unwrap().success());
+        fs::write(self.path("systemd/changes"), "").unwrap();
     }
 
     /// Uses the copy as the working directory, because the peer's export and deployment paths are relative.

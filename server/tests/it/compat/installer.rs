@@ -17,7 +17,7 @@ fn install(args: &[&str], variables: &[(&str, &str)]) -> Result<(), String> {
 fn options_and_variables_remain() {
     assert_eq!(install(&["--help"], &[]), Ok(()));
     assert!(install(&["--no-such-option", "--help"], &[]).unwrap_err().contains("--no-such-option"));
-    for (kind, name) in Snapshot::all("installer.txt").into_iter().flat_map(|snapshot| snapshot.entries) {
+    for (kind, name) in Snapshot::of("installer.txt").entries {
         match kind.as_str() {
             "switch" => assert_eq!(install(&[&name, "--help"], &[]), Ok(())),
             "value" => assert_eq!(install(&[&name, "a", &format!("{name}=a"), "--help"], &[]), Ok(())),

@@ -9,8 +9,9 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::installation::{Installation, logged_address};
+use super::reloads::Fleet;
 use super::snapshot::{Snapshot, Surface, add};
-use super::{PACKAGING, Release, elements, fields};
+use super::{PACKAGING, V0_7, elements, fields};
 
 /// Lists the fields of `value` as `path.field:type`, and as `path.field` for those that may be null. IDs that serve as
 /// keys become `*`.
@@ -58,65 +59,53 @@ fn first_value(installation: &Installation, args: &str) -> Value {
     value.unwrap_or_else(|| panic!("{args} printed nothing")).expect(args)
 }
 
-async fn check_json_output(release: Release) {
-    let mut installation = Installation::of(release);
-    let (server, _peer) = installation.serve_and_deploy().await;
-    installation.run(&format!("cluster invite --address {} --data-dir server", server.contact()));
-    let snapshot = Snapshot::of(release, "output.txt");
-    let mut current = Surface::new();
-    for args in snapshot.subjects() {
-        add(&mut current, args, json_items("$", &first_value(&installation, args)));
-    }
-    snapshot.assert_nothing_removed(&current);
-}
-
-async fn check_listeners(release: Release) {
-    let mut installation = Installation::of(release);
-    installation.set("GRAPEVINE_DOWNLOADS", PACKAGING);
-    let (server, peer) = installation.serve_and_deploy().await;
-    let snapshot = Snapshot::of(release, "listeners.txt");
-    let mut current = Surface::new();
-    for subject in snapshot.subjects() {
-        let (listener, route) = subject.split_once(' ').unwrap();
-        let address = match listener {
-            "api" => logged_address(&server.process, READY),
-            "server-ops" => logged_address(&server.process, "[Ops]"),
-            "peer-ops" => logged_address(&peer, "[Ops]"),
-            _ => logged_address(&peer, READY),
-        };
-        let url = format!("http://{address}{}", route.replace("/files/{id}", &installation.file_route("notes")));
-        if subject == "server-ops /ready" {
-            // This is the last subject, and it lists the fields of a condition.
-            peer.signal(Signal::KILL);
-            let page = async || reqwest::get(&url).await.unwrap().text().await.unwrap();
-            eventually("the peer is offline", async || page().await.contains("machines_offline")).await;
-        }
-        let response = reqwest::get(url).await.unwrap();
-        add(&mut current, subject, [response.status().as_str().to_owned()]);
-        let body = response.text().await.unwrap();
-        if route == "/metrics" {
-            add(&mut current, subject, metric_items(&body));
-        } else if let Ok(json) = serde_json::from_str(&body) {
-            add(&mut current, subject, json_items("$", &json));
-        }
-    }
-    snapshot.assert_nothing_removed(&current);
-}
-
 mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn json_output_keeps_its_fields() {
-        for release in Release::having("output.txt") {
-            check_json_output(release).await;
+        let Fleet { installation, server, .. } = &Fleet::start(Installation::of(V0_7)).await;
+        installation.run(&format!("cluster invite --address {} --data-dir server", server.contact()));
+        let snapshot = Snapshot::of("output.txt");
+        let mut current = Surface::new();
+        for args in snapshot.subjects() {
+            add(&mut current, args, json_items("$", &first_value(installation, args)));
         }
+        snapshot.assert_nothing_removed(&current);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn other_listeners_keep_their_routes_and_fields() {
-        for release in Release::having("listeners.txt") {
-            check_listeners(release).await;
+        let mut installation = Installation::of(V0_7);
+        installation.set("GRAPEVINE_DOWNLOADS", PACKAGING);
+        let Fleet { peers, server, installation } = &Fleet::start(installation).await;
+        let peer = &peers[0];
+        let snapshot = Snapshot::of("listeners.txt");
+        let mut current = Surface::new();
+        for subject in snapshot.subjects() {
+            let (listener, route) = subject.split_once(' ').unwrap();
+            let address = match listener {
+                "api" => logged_address(&server.process, READY),
+                "server-ops" => logged_address(&server.process, "[Ops]"),
+                "peer-ops" => logged_address(peer, "[Ops]"),
+                _ => logged_address(peer, READY),
+            };
+            let url = format!("http://{address}{}", route.replace("/files/{id}", &installation.file_route("notes")));
+            if subject == "server-ops /ready" {
+                // This is the last subject, and it lists the fields of a condition.
+                peer.signal(Signal::KILL);
+                let page = async || reqwest::get(&url).await.unwrap().text().await.unwrap();
+                eventually("the peer is offline", async || page().await.contains("machines_offline")).await;
+            }
+            let response = reqwest::get(url).await.unwrap();
+            add(&mut current, subject, [response.status().as_str().to_owned()]);
+            let body = response.text().await.unwrap();
+            if route == "/metrics" {
+                add(&mut current, subject, metric_items(&body));
+            } else if let Ok(json) = serde_json::from_str(&body) {
+                add(&mut current, subject, json_items("$", &json));
+            }
         }
+        snapshot.assert_nothing_removed(&current);
     }
 }

@@ -75,7 +75,7 @@ mod slow {
             assert!(installation.path(data_dir).join(&layers).exists(), "the {data_dir} stores the version whole");
         }
 
-        assert_eq!(Snapshot::of(V0_3, "variables.txt").items("client"), ["XDG_CACHE_HOME"]);
+        assert_eq!(Snapshot::of("variables.txt").items("client"), ["XDG_CACHE_HOME"]);
         assert!(installation.path("cache/grapevine").exists(), "XDG_CACHE_HOME has no effect");
     }
 

@@ -7,7 +7,6 @@
 //! | `mail` | `web-4` is drained by an operator, with a port drain. |
 
 use std::fs;
-use std::process::Command;
 
 use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::{eventually, eventually_eq};
@@ -16,7 +15,6 @@ use super::data_dirs::{recover, with_restored_server};
 use super::installation::{Installation, Server};
 use super::services::{NO_STEPS, assert_took_turns, changes, steps};
 use super::{V0_6, postgres};
-use crate::applications::shop::install_stand_ins;
 
 const DRAIN_UNIT: &str = "grapevine-drain@2525.service";
 
@@ -27,14 +25,9 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the server and `web-1`. The units of `web-4` are running, as they are during an upgrade.
+    /// Starts the server and `web-1`.
     async fn start(mut installation: Installation) -> Self {
-        install_stand_ins(&installation.path(""));
-        installation.set("PATH", &format!("{}:/usr/bin:/bin", installation.path("bin").display()));
-        let mut systemctl = Command::new(installation.path("bin/systemctl"));
-        assert!(systemctl.args(["restart", "mail.service", DRAIN_UNIT]).status().unwrap().success());
-        fs::write(installation.path("systemd/changes"), "").unwrap();
-
+        installation.run_units(["mail.service", DRAIN_UNIT]);
         let (server, peer) = installation.serve_and_deploy().await;
         Self { peers: vec![peer], server, installation }
     }
@@ -142,13 +135,13 @@ async fn wait_for_absent_holders(installation: Installation) {
     assert_eq!(fleet.steps("api"), NO_STEPS);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn data_directories_open_whole_and_take_further_versions() {
-    open_and_continue(Installation::of(V0_6), false).await;
-}
-
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn data_directories_open_whole_and_take_further_versions() {
+        open_and_continue(Installation::of(V0_6), false).await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn backup_opens_whole() {

@@ -1,8 +1,8 @@
-//! Lists of released names, stored in fixtures whose lines have the form `subject: item item ...`.
+//! Lists of the last release's interfaces, stored in fixtures whose lines have the form `subject: item item ...`.
 
 use std::collections::BTreeSet;
 
-use super::Release;
+use super::V0_7;
 
 /// Pairs of a subject, such as a command or route, and one of its items, such as a flag or parameter.
 pub(super) type Surface = BTreeSet<(String, String)>;
@@ -14,20 +14,15 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn of(release: Release, fixture: &str) -> Self {
-        let name = format!("{}/{fixture}", release.0);
+    pub(super) fn of(fixture: &str) -> Self {
+        let name = format!("{}/{fixture}", V0_7.0);
         let mut entries = Vec::new();
-        for line in release.read(fixture).lines() {
+        for line in V0_7.read(fixture).lines() {
             let (subject, items) = line.split_once(": ").unwrap();
             entries.extend(items.split(' ').map(|item| (subject.to_owned(), item.to_owned())));
         }
         assert!(!entries.is_empty(), "{name} is empty");
         Self { name, entries }
-    }
-
-    /// Returns the snapshot of each release that has one.
-    pub(super) fn all(fixture: &str) -> Vec<Self> {
-        Release::having(fixture).into_iter().map(|release| Self::of(release, fixture)).collect()
     }
 
     pub(super) fn subjects(&self) -> Vec<&str> {
@@ -54,8 +49,8 @@ pub(super) fn add(surface: &mut Surface, subject: &str, items: impl IntoIterator
 }
 
 #[test]
-#[should_panic(expected = "0.2.0/routes.txt no longer exist")]
+#[should_panic(expected = "0.7.0/routes.txt no longer exist")]
 fn a_removed_entry_is_reported() {
-    let snapshot = Snapshot::of(super::V0_2, "routes.txt");
+    let snapshot = Snapshot::of("routes.txt");
     snapshot.assert_nothing_removed(&snapshot.entries.iter().skip(1).cloned().collect());
 }

@@ -9,12 +9,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use shared::ids::Version;
 use shared::wire::accounts::UserRole;
-use shared::wire::condition::Condition;
 use shared::wire::release_event::ReleaseFrame;
 use shared::wire::stream::StreamFrame;
 
+use super::installation::Installation;
 use super::snapshot::{Snapshot, Surface, add};
-use super::{Release, assert_contains, elements, fields};
+use super::{PACKAGING, Release, V0_7, assert_contains, elements, fields};
 use crate::support::app::App;
 
 /// Lists `path` and the types (`path:type`), fields (`path.field`), enum values (`path=value`) and references
@@ -42,12 +42,7 @@ fn schema_items(path: &str, schema: &Value) -> Vec<String> {
 fn body_items(path: &str, schema: &Value, document: &Value) -> Vec<String> {
     let element = schema.get("items").unwrap_or(schema);
     let named = element["$ref"].as_str().and_then(|target| document.pointer(target.strip_prefix('#')?));
-    let mut items: Vec<_> = [schema].into_iter().chain(named).flat_map(|schema| schema_items(path, schema)).collect();
-    // Up to 0.4.0, raw bytes were wrongly described as a JSON array.
-    if named.is_some_and(|it| it["format"] == "binary") {
-        items.extend(["array", "integer"].map(|kind| format!("{path}:{kind}")));
-    }
-    items
+    [schema].into_iter().chain(named).flat_map(|schema| schema_items(path, schema)).collect()
 }
 
 fn operation_items(operation: &Value, document: &Value) -> Vec<String> {
@@ -66,8 +61,10 @@ fn operation_items(operation: &Value, document: &Value) -> Vec<String> {
 
 #[tokio::test]
 async fn openapi_operations_and_schemas_remain() {
-    let app = App::start().await;
-    let document: Value = app.request(Method::GET, "/openapi.json").send().await.unwrap().json().await.unwrap();
+    let mut installation = Installation::of(V0_7);
+    installation.set("GRAPEVINE_DOWNLOADS", PACKAGING);
+    let server = installation.serve();
+    let document = server.json("admin", "/openapi.json").await;
     let mut current = Surface::new();
     for (path, operations) in fields(&document["paths"]) {
         for (method, operation) in fields(operations) {
@@ -77,15 +74,13 @@ async fn openapi_operations_and_schemas_remain() {
     for (name, schema) in fields(&document["components"]["schemas"]) {
         add(&mut current, name, schema_items("$", schema));
     }
-    for snapshot in Snapshot::all("openapi.txt") {
-        snapshot.assert_nothing_removed(&current);
-    }
+    Snapshot::of("openapi.txt").assert_nothing_removed(&current);
 }
 
 #[tokio::test]
 async fn routes_outside_openapi_remain() {
     let app = App::start().await;
-    for (method, path) in Snapshot::all("routes.txt").into_iter().flat_map(|snapshot| snapshot.entries) {
+    for (method, path) in Snapshot::of("routes.txt").entries {
         let status = app.request(method.parse().unwrap(), &path).send().await.unwrap().status();
         assert!(!matches!(status.as_u16(), 404 | 405), "{method} {path}: {status}");
     }
@@ -138,18 +133,18 @@ fn problem_types_keep_their_status_codes() {
     ];
     let problems = errors.iter().map(ApiError::problem);
     let current: Surface = problems.map(|problem| (problem.kind, problem.status.to_string())).collect();
-    for snapshot in Snapshot::all("problems.txt") {
-        snapshot.assert_nothing_removed(&current);
-    }
+    Snapshot::of("problems.txt").assert_nothing_removed(&current);
 }
 
-#[test]
-fn condition_codes_remain() {
-    let lists = Release::having("conditions.txt").into_iter().map(|release| release.read("conditions.txt"));
-    for code in lists.collect::<String>().lines() {
-        let condition: Condition = serde_json::from_value(Value::from(code)).unwrap();
-        assert_eq!(serde_json::to_value(condition).unwrap(), code);
-    }
+/// The troubleshooting page has a section for each code. `listeners.txt` lists their series in `/metrics`.
+#[tokio::test]
+async fn condition_codes_keep_their_links() {
+    let app = App::start().await;
+    let page = app.request(Method::GET, "/docs/troubleshooting").send().await.unwrap().text().await.unwrap();
+    let anchors = page.split(" id=\"").skip(1).filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()));
+    let mut current = Surface::new();
+    add(&mut current, "condition", anchors);
+    Snapshot::of("conditions.txt").assert_nothing_removed(&current);
 }
 
 /// Reads each line of `fixture` as the type that the server sends, and checks that writing it loses no field.
@@ -183,7 +178,5 @@ fn metrics_keep_their_types_labels_and_commands() {
         add(&mut current, family.name, family.labels.iter().map(|label| format!("{{{label}}}")));
         add(&mut current, family.name, family.commands.iter().map(|command| format!("@{command}")));
     }
-    for snapshot in Snapshot::all("metrics.txt") {
-        snapshot.assert_nothing_removed(&current);
-    }
+    Snapshot::of("metrics.txt").assert_nothing_removed(&current);
 }

@@ -1,4 +1,4 @@
-//! Checks that the variables which a release reads without a flag still take effect.
+//! Checks that the variables which the last release reads without a flag still take effect.
 
 use std::io::Read as _;
 use std::net::TcpListener;
@@ -15,7 +15,6 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::installation::logged_address;
 use super::snapshot::Snapshot;
-use super::{V0_2, V0_3};
 
 const GRAPEVINE: &str = env!("CARGO_BIN_EXE_grapevine");
 /// Makes any command log a warning.
@@ -126,8 +125,7 @@ fn startup_message(overrides: &[(&str, &str)]) -> String {
 
 #[test]
 fn process_variables_take_effect() {
-    let snapshots = Snapshot::all("variables.txt");
-    for variable in snapshots.iter().flat_map(|snapshot| snapshot.items("process")) {
+    for variable in Snapshot::of("variables.txt").items("process") {
         let is_read = match variable {
             "HTTPS_PROXY" | "https_proxy" => tries_proxy(variable, &[]),
             "NO_PROXY" | "no_proxy" => !tries_proxy("HTTPS_PROXY", &[(variable, "127.0.0.1")]),
@@ -190,8 +188,8 @@ async fn first_storage_request(names: &[&str]) -> String {
 /// The test of the database dump shows that a real store accepts the signature.
 #[tokio::test]
 async fn storage_variables_take_effect() {
-    let snapshots = [V0_2, V0_3].map(|release| Snapshot::of(release, "variables.txt"));
-    let mut names: Vec<_> = snapshots.iter().flat_map(|snapshot| snapshot.items("storage")).collect();
+    let snapshot = Snapshot::of("variables.txt");
+    let mut names = snapshot.items("storage");
     let head = first_storage_request(&names).await;
     for expected in [" /bucket", "Credential=key-id/", "/some-region/s3/", "x-amz-security-token: session"] {
         assert!(head.contains(expected), "{expected} is missing from {head}");
