@@ -70,7 +70,7 @@ test-package: ## test the installer, the static binaries and the packages, and t
 test-rabbitmq4: ## run the tests that need a broker against RabbitMQ 4 (needs micromamba)
 	@scripts/test-rabbitmq4.sh
 
-compat: ## run releases 0.1.0 to 0.6.0 with this checkout in mixed overlays
+compat: ## run release 0.7.0 with this checkout: mixed overlays, upgrades, clients and a shared database
 	@scripts/compat.sh
 
 fuzz: ## fuzz the parsers and the protocol core: make fuzz SECONDS=600 (per target, default 60)

@@ -1,38 +1,23 @@
 #!/usr/bin/env bash
-# Runs each earlier release with the working tree on loopback: in mixed overlays, and through an upgrade and a rollback.
-# Needs curl, jq and RabbitMQ; starts a private RabbitMQ node.
+# Runs the last release with the working tree on loopback: in mixed overlays, through upgrades, as client and server, and as two
+# hosts of one database. Starts private RabbitMQ, PostgreSQL and SeaweedFS servers.
 #
-# Usage: scripts/compat.sh [RELEASE...]    (default: every release)
-#
-#   GRAPEVINE_COMPAT_BINARY_0_1_0  use this binary instead of building release 0.1.0; formerly GRAPEVINE_COMPAT_BINARY
-#   GRAPEVINE_COMPAT_BINARY_0_2_0  use this binary instead of building release 0.2.0
-#   GRAPEVINE_COMPAT_BINARY_0_3_0  use this binary instead of building release 0.3.0
-#   GRAPEVINE_COMPAT_BINARY_0_4_0  use this binary instead of building release 0.4.0
-#   GRAPEVINE_COMPAT_BINARY_0_5_0  use this binary instead of building release 0.5.0
-#   GRAPEVINE_COMPAT_BINARY_0_6_0  use this binary instead of building release 0.6.0
-#   GRAPEVINE_COMPAT_NEW_BINARY    use this binary instead of building the working tree
+#   GRAPEVINE_COMPAT_OLD_BINARY  use this binary instead of building the last release
+#   GRAPEVINE_COMPAT_NEW_BINARY  use this binary instead of building the working tree
+#   GRAPEVINE_COMPAT_ONLY        run only the scenarios whose names match this regular expression, such as 'hosts|clients-new'
 set -euo pipefail
-declare -A BINARIES=(
-    [0.1.0]=${GRAPEVINE_COMPAT_BINARY_0_1_0:-${GRAPEVINE_COMPAT_BINARY:-}}
-    [0.2.0]=${GRAPEVINE_COMPAT_BINARY_0_2_0:-}
-    [0.3.0]=${GRAPEVINE_COMPAT_BINARY_0_3_0:-}
-    [0.4.0]=${GRAPEVINE_COMPAT_BINARY_0_4_0:-}
-    [0.5.0]=${GRAPEVINE_COMPAT_BINARY_0_5_0:-}
-    [0.6.0]=${GRAPEVINE_COMPAT_BINARY_0_6_0:-}
-    [new]=${GRAPEVINE_COMPAT_NEW_BINARY:-}
-)
-for name in "${!BINARIES[@]}"; do BINARIES[$name]=${BINARIES[$name]:+$(realpath "${BINARIES[$name]}")}; done
+OLD=${GRAPEVINE_COMPAT_OLD_BINARY:+$(realpath "$GRAPEVINE_COMPAT_OLD_BINARY")}
+NEW=${GRAPEVINE_COMPAT_NEW_BINARY:+$(realpath "$GRAPEVINE_COMPAT_NEW_BINARY")}
+ONLY=${GRAPEVINE_COMPAT_ONLY:-.}
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
 . scripts/tools.sh
-. scripts/manual.sh
 . scripts/old-releases.sh
 . scripts/compat/harness.sh
+. scripts/compat/backends.sh
 . scripts/compat/overlay.sh
-. scripts/compat/legacy.sh
 . scripts/compat/deployments.sh
-. scripts/compat/stages.sh
 . scripts/compat/rollouts.sh
 . scripts/compat/turns.sh
 . scripts/compat/services.sh
@@ -40,82 +25,53 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/compat/patches.sh
 . scripts/compat/confidential.sh
 . scripts/compat/zones.sh
-. scripts/compat/rollback.sh
+. scripts/compat/clients.sh
+. scripts/compat/hosts.sh
 
-NEW=${BINARIES[new]}
+# mixed NAME FUNCTION [ARGUMENT...]: runs a scenario with each binary as the server. Its last arguments are SERVER and OTHER.
+mixed() {
+    scenario "$1-new-server" "${@:2}" "$NEW" "$OLD"
+    scenario "$1-old-server" "${@:2}" "$OLD" "$NEW"
+}
 
-# provide_release RELEASE
-provide_release() {
-    local target=$TARGET
-    BINARIES[$1]=$(release_binary "$1")
+run_scenarios() {
+    mixed open-overlay mixed_overlay open
+    mixed cluster-overlay mixed_overlay cluster
+    mixed clients client_commands
+    mixed deployments publish_and_deploy
+    mixed rollouts mixed_rollouts
+    mixed turns holds_and_turns
+    mixed fleet-configuration fleet_configuration
+    mixed services mixed_service
+    mixed slots sets_restarts_and_drains
+    mixed patches patched_download
+    mixed confidential confidential_name
+    scenario zones zoned_fleet
+    scenario placed-file serve_placed_file
+
+    scenario upgrade-server-first rolling_upgrade server bridge first second
+    scenario upgrade-peers-first rolling_upgrade first second bridge server
+    scenario upgrade-in-rollout-server-first upgrade_during_rollout resume server first
+    scenario upgrade-in-rollout-peers-first upgrade_during_rollout abort first server
+    scenario upgrade-in-turn-server-first upgrade_during_turn
+    scenario upgrade-in-soak-peers-first upgrade_during_soak
+    scenario hosts shared_database
+}
+
+[ $# = 0 ] || die "scripts/compat.sh takes no arguments; it always runs release $LAST_RELEASE"
+provide curl jq rabbitmq-server postgres || die "install curl, jq, RabbitMQ and PostgreSQL first"
+have_seaweedfs || install_seaweedfs || die "failed to install SeaweedFS; put weed in PATH"
+if [ -z "$OLD" ]; then
     # A shared target directory reuses the dependencies that have the same profile. That is safe only if Cargo can tell the two workspaces
     # apart by version, and if the next build restores debug/grapevine.
-    if [ -n "$NEW" ] || grep -qxF "version = \"$1\"" Cargo.toml; then target=$(dirname "${BINARIES[$1]}")/target; fi
-    build_release "$1" "$target"
-}
-
-# Runs the scenarios for $RELEASE, whose binary is $OLD.
-run_scenarios() {
-    local mode
-    for mode in open cluster; do
-        mixed_overlay "$mode" new "$NEW" "$OLD"
-        mixed_overlay "$mode" old "$OLD" "$NEW"
-    done
-    if is_legacy; then
-        begin upgrade
-        rolling_upgrade true
-        require_signatures
-        join_enforcing_cluster
+    if [ -n "$NEW" ] || grep -qxF "version = \"$LAST_RELEASE\"" Cargo.toml; then
+        build_last_release "$LAST_DIR/target"
     else
-        publish_and_deploy new "$NEW" "$OLD"
-        publish_and_deploy old "$OLD" "$NEW"
-        upgrade_with_deployment
-        service_under_an_old_server
+        build_last_release "$TARGET"
     fi
-    if has_policies; then
-        mixed_rollouts new "$NEW" "$OLD"
-        mixed_rollouts old "$OLD" "$NEW"
-        upgrade_during_rollout resume server first
-        upgrade_during_rollout abort first server
-        confidential_name new "$NEW" "$OLD"
-        confidential_name old "$OLD" "$NEW"
-    else
-        staged_rollout
-        confidential_name new "$NEW" "$NEW"
-    fi
-    if has_turns; then
-        holds_and_turns new "$NEW" "$OLD"
-        holds_and_turns old "$OLD" "$NEW"
-        fleet_configuration new "$NEW" "$OLD"
-        fleet_configuration old "$OLD" "$NEW"
-    fi
-    if has_services; then
-        mixed_service new "$NEW" "$OLD"
-        mixed_service old "$OLD" "$NEW"
-        switch_during_soak upgrade "$OLD" "$NEW"
-        switch_during_soak downgrade "$NEW" "$OLD"
-        switch_during_turn upgrade "$OLD" "$NEW"
-        switch_during_turn downgrade "$NEW" "$OLD"
-        patched_download new "$NEW" "$OLD"
-        patched_download old "$OLD" "$NEW"
-    fi
-    if has_slots; then
-        sets_restarts_and_drains new "$NEW" "$OLD"
-        sets_restarts_and_drains old "$OLD" "$NEW"
-    fi
-    zoned_fleet
-    serve_placed_file
-    roll_back
-}
-
-if [ $# = 0 ]; then set -- 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0; fi
-provide curl jq rabbitmq-server || die "install curl, jq and RabbitMQ first"
-for RELEASE; do
-    [ -n "${COMMITS[$RELEASE]:-}" ] || die "unknown release $RELEASE; choose from ${!COMMITS[*]}"
-    [ -n "${BINARIES[$RELEASE]}" ] || provide_release "$RELEASE"
-    OLD=${BINARIES[$RELEASE]}
-    [ "$("$OLD" --version)" = "grapevine $RELEASE" ] || die "$OLD is not release $RELEASE"
-done
+    OLD=$LAST_DIR/grapevine
+fi
+[ "$("$OLD" --version)" = "grapevine $LAST_RELEASE" ] || die "$OLD is not release $LAST_RELEASE"
 if [ -z "$NEW" ]; then
     say "building the working tree"
     cargo build -p server -p grapevine-test-features --bin grapevine --target-dir "$TARGET"
@@ -123,14 +79,12 @@ if [ -z "$NEW" ]; then
 fi
 
 # The caller's settings must not point the test processes at a real deployment.
-for variable in RUST_LOG "${!GRAPEVINE_@}" "${!RABBITMQ_@}"; do export -n "${variable?}"; done
+for variable in RUST_LOG "${!GRAPEVINE_@}" "${!RABBITMQ_@}" "${!AWS_@}" "${!PG@}"; do export -n "${variable?}"; done
 WORK=$(mktemp -d -t grapevine-compat.XXXXXX)
 trap clean_up EXIT
 cd "$WORK"
 say "starting a private RabbitMQ node"
 start_rabbitmq
-for RELEASE; do
-    OLD=${BINARIES[$RELEASE]}
-    run_scenarios
-    say "$("$NEW" --version) interoperates with release $RELEASE"
-done
+run_scenarios
+((SCENARIOS > 0)) || die "no scenario matches '$ONLY'"
+say "$("$NEW" --version) interoperates with release $LAST_RELEASE in $SCENARIOS scenarios"

@@ -3,7 +3,7 @@
 #
 #   scripts/test-package.sh [--binary FILE]...   test these binaries instead of those of scripts/dist.sh
 #
-# GRAPEVINE_LAST_PACKAGE names the Debian package of release 0.6.0, which is otherwise built.
+# GRAPEVINE_LAST_PACKAGE names the Debian package of release 0.7.0, which is otherwise built.
 # GRAPEVINE_TEST_PARTS selects parts of packaging/test/run.sh, such as "django node".
 set -euo pipefail
 scripts=$(dirname "${BASH_SOURCE[0]}")
@@ -19,11 +19,11 @@ grep -qx ID=debian /etc/os-release || die "the package test needs Debian"
 apt_install debootstrap iproute2 python3-venv qemu-user-static
 
 if [ -z "$last_package" ]; then
-    build_release 0.6.0 "$TARGET/compat/target"
-    last=$(dirname "$(release_binary 0.6.0)")
-    strip -o "$last/stripped" "$last/grapevine"
-    compgen -G "$last/package/*.deb" >/dev/null || CARGO_TARGET_DIR=$last "$last/scripts/package.sh" --binary "$last/stripped"
-    last_package=$(echo "$last"/package/*.deb)
+    build_last_release "$TARGET/compat/target"
+    strip -o "$LAST_DIR/stripped" "$LAST_DIR/grapevine"
+    compgen -G "$LAST_DIR/package/*.deb" >/dev/null ||
+        CARGO_TARGET_DIR=$LAST_DIR "$LAST_DIR/scripts/package.sh" --binary "$LAST_DIR/stripped"
+    last_package=$(echo "$LAST_DIR"/package/*.deb)
 fi
 
 if docker compose version >/dev/null 2>&1; then

@@ -2,22 +2,18 @@
 # A confidential name. The peer "between" exports everything, but is no reader. It must pass the name's records on to the
 # readers, and never get the content.
 
-# confidential_name old|new SERVER OTHER: the client and the first reader run OTHER, and a later reader runs SERVER.
+# confidential_name SERVER OTHER: the client and the first reader run OTHER, and a later reader runs SERVER.
 confidential_name() {
-    local other=$3 between=$3 label=() version
-    say "$RELEASE: confidential name, $1 server"
-    begin "confidential-$1"
-    # A peer of a release without readers must get nothing even though it has the label.
-    if ! has_policies; then between=$OLD label=(--label role=db); fi
-    start_cluster "$2" "$other"
+    local other=$2 version
+    start_cluster "$1" "$other"
     enrol "$other" reader peer --label role=db
     start_peer "$other" reader "$ENTRY"
-    enrol "$between" between peer "${label[@]}"
-    start_peer "$between" between "$ENTRY"
+    enrol "$other" between peer
+    start_peer "$other" between "$ENTRY"
     eventually responds /machines 'map(.state) == ["online", "online", "online"]'
     for version in 1 2; do
         echo "correct horse $version" >secret
-        client "$other" push secret --readers role=db --wait "$TIMEOUT_SECONDS" --accept-legacy >>client.log
+        client "$other" push secret --readers role=db --wait "$TIMEOUT_SECONDS" >>client.log
         exported reader secret
     done
     deliver marker reader between

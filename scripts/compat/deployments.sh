@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Scenarios for releases since 0.2.0, which publish by name and deploy. The directory "site" is the only name deployed.
+# Publishing by name, and deployments. The directory "site" is the only name deployed.
 
 # configure_deployment PEER: deploys the site at PEER-live, and logs each command to PEER.hooks.
 configure_deployment() {
@@ -49,13 +49,11 @@ expect_live() {
     [ "$hooks" = "$3" ] || die "$1 ran '$hooks' instead of '$3'"
 }
 
-# publish_and_deploy old|new SERVER OTHER: the server runs one binary; its bridge, client and peer run the other.
+# publish_and_deploy SERVER OTHER: the server runs one binary; its bridge, client and peer run the other.
 publish_and_deploy() {
-    local other=$3 hooks='check 1,reload 1' status=0
-    say "$RELEASE: publishing and deploying, $1 server"
-    begin "deploy-$1"
+    local other=$2 hooks='check 1,reload 1' status=0
     configure_deployment first
-    start_cluster "$2" "$other" first
+    start_cluster "$1" "$other" first
     eventually responds /machines 'map(.state) == ["online", "online"]'
 
     # Content of 1 MiB or more is pushed as a delta.
@@ -103,40 +101,35 @@ ops() {
 # A peer becomes ready only after it has reconciled its deployments, so any command of a restart has run by then.
 is_ready() { ops "$1" /ready >/dev/null; }
 
-# The check for rolling_upgrade. Its first call deploys the site, and later calls find that release untouched.
-expect_first_release() {
-    local peer
-    if [ ! -e site ]; then
-        eventually responds /machines 'map(.state) == ["online", "online", "online"]'
-        # Release 0.4.0 stores it only in the release.
-        mkdir site
-        head -c 10M /dev/urandom >site/large.bin
-        push_site "$OLD" 1
-        stat -c '%N %i' {first,second}-live >links
-    fi
-    reports '.complete and .done == 3' "$OLD" status alice/site --wait "$TIMEOUT_SECONDS"
-    for peer in first second; do
-        eventually is_ready "$peer"
-        expect_live "$peer" site 'check 1,reload 1'
-    done
-    stat -c '%N %i' {first,second}-live | diff links - || die "an upgrade replaced a live release"
-}
-
-upgrade_with_deployment() {
-    local peer
-    begin upgrade
+# rolling_upgrade PROCESS...: upgrades a cluster in this order. Files arrive after every step, and the live release stays untouched.
+rolling_upgrade() {
+    local process peer
     for peer in first second; do configure_deployment "$peer"; done
-    rolling_upgrade expect_first_release
+    start_cluster "$OLD" "$OLD" first second
+    eventually responds /machines 'map(.state) == ["online", "online", "online"]'
+    mkdir site
+    head -c 10M /dev/urandom >site/large.bin
+    push_site "$OLD" 1
+    stat -c '%N %i' {first,second}-live >links
+
+    for process; do
+        upgrade "$process"
+        deliver app.conf first second
+        reports '.complete and .done == 3' "$OLD" status alice/site --wait "$TIMEOUT_SECONDS"
+        for peer in first second; do
+            eventually is_ready "$peer"
+            expect_live "$peer" site 'check 1,reload 1'
+        done
+        stat -c '%N %i' {first,second}-live | diff links - || die "upgrading $process replaced a live release"
+    done
+
     push_site "$OLD" 2
     for peer in first second; do expect_live "$peer" site 'check 1,reload 1,check 2,reload 2'; done
-    [ "$(stat -c %h first-live/large.bin)" = 1 ] || die "the next release shares a file with an earlier one"
     stop first second bridge server
 }
 
 # An old peer downloads a large file from a new peer, which has it only in its release.
 serve_placed_file() {
-    say "$RELEASE: downloading from a placed file"
-    begin placed
     start_cluster "$NEW" "$NEW"
     enrol "$NEW" first peer
     start_peer "$NEW" first "$ENTRY" --deploy '{name = "alice/model", path = "live", hard-links = true}'

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Starts, stops and queries the processes of a scenario. Each scenario runs in its own directory below $WORK.
 
-# The wrapper in /usr/sbin switches user and drops the environment.
 TIMEOUT_SECONDS=120
+SCENARIOS=0
 declare -A PIDS=()
 
 # start NAME COMMAND...: runs a command in its own process group, with its output in NAME.log.
@@ -32,6 +32,8 @@ crash() {
 clean_up() {
     local status=$? pid
     {
+        # SIGKILL would leave its shared memory behind.
+        if [ -n "${PIDS[postgres]:-}" ] && kill -INT "${PIDS[postgres]}"; then wait "${PIDS[postgres]}" || true; fi
         for pid in "${PIDS[@]}"; do kill -KILL -- "-$pid" || true; done
         wait
     } 2>/dev/null
@@ -47,6 +49,7 @@ eventually() {
     done
 }
 
+contains() { [ "$(cat "$1" 2>/dev/null)" = "$2" ]; }
 logged() { grep -qsF -- "$2" "$1.log"; }
 api() { curl -fsS --noproxy '*' --max-time "$TIMEOUT_SECONDS" -H 'X-User-Id: alice' "${@:2}" "$URL$1"; }
 
@@ -56,25 +59,14 @@ address() {
     grep -m1 -oP '\[P2P\] listening \K[0-9.:]+' "$1.log"
 }
 
-start_rabbitmq() {
-    local port dir=$WORK/rabbitmq
-    # Three unused ports below the ranges of the test suite and of outgoing connections.
-    while port=$((10000 + RANDOM % 9000))
-        grep -qE "$(printf ':(%04X|%04X|%04X) ' $port $((port + 1)) $((port + 2)))" /proc/net/tcp*; do :; done
-    mkdir "$dir"
-    echo '[].' >"$dir/plugins"
-    echo "listeners.tcp.1 = 127.0.0.1:$port" >"$dir/rabbitmq.conf"
-    start epmd epmd -port $((port + 1)) -address 127.0.0.1
-    eventually sh -c "epmd -port $((port + 1)) -names >/dev/null 2>&1"
-    start rabbitmq env HOME="$dir" ERL_EPMD_PORT=$((port + 1)) ERL_EPMD_ADDRESS=127.0.0.1 RUNNING_UNDER_SYSTEMD=true \
-        RABBITMQ_NODENAME="compat$port@localhost" RABBITMQ_NODE_IP_ADDRESS=127.0.0.1 RABBITMQ_NODE_PORT=$port \
-        RABBITMQ_DIST_PORT=$((port + 2)) RABBITMQ_MNESIA_BASE="$dir/mnesia" RABBITMQ_LOG_BASE="$dir/log" \
-        RABBITMQ_PID_FILE="$dir/pid" RABBITMQ_ENABLED_PLUGINS_FILE="$dir/plugins" \
-        RABBITMQ_CONFIG_FILE="$dir/rabbitmq.conf" RABBITMQ_CONF_ENV_FILE=/dev/null \
-        RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='-kernel inet_dist_use_interface {127,0,0,1}' "$(find_program rabbitmq-server)"
-    eventually grep -rqs 'Server startup complete' "$dir/log"
-    AMQP_URL=amqp://guest:guest@127.0.0.1:$port/%2f
+# Prints the URL of server NAME, once it is ready.
+api_url() {
+    eventually logged "$1" 'Grapevine is ready'
+    grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' "$1.log"
 }
+
+# machine_id PEER
+machine_id() { "$NEW" cluster status --json --data-dir "$1" | jq -er .machine; }
 
 # enrol BINARY DIRECTORY ROLE [INVITATION_FLAG...]: joins the server's cluster.
 enrol() {
@@ -84,13 +76,19 @@ enrol() {
     "$1" cluster join "$invitation" --data-dir "$2" >>cluster.log
 }
 
-# begin NAME: gives a scenario its own directory and queue.
-begin() {
-    mkdir -p "$WORK/$RELEASE/$1/bridge"
-    cd "$WORK/$RELEASE/$1" || exit
-    BROKER=(--amqp-url "$AMQP_URL" --queue "compat.$RELEASE.$1")
+# scenario NAME COMMAND...: runs a scenario with its own directory and queue, if $ONLY selects it.
+scenario() {
+    [[ $1 =~ $ONLY ]] || return 0
+    say "$1"
+    mkdir -p "$WORK/$1/bridge"
+    cd "$WORK/$1" || exit
+    BROKER=(--amqp-url "$AMQP_URL" --queue "compat.$1")
     ENTRY=127.0.0.1:0
     URL=http://127.0.0.1:0
+    "${@:2}"
+    # A program that misses a field or an ability carries on, but takes the other side for an earlier release.
+    if grep 'too old' ./*.log*; then die "a program has called another one too old"; fi
+    SCENARIOS=$((SCENARIOS + 1))
 }
 
 # start_server BINARY [FLAG...]: a restarted server keeps its addresses.
@@ -98,8 +96,7 @@ start_server() {
     SERVER=$1
     start server "$SERVER" serve --port "${URL##*:}" --peer-port "${ENTRY#*:}" --peers 1 --data-dir server \
         --no-bridge "${BROKER[@]}" "${@:2}"
-    eventually logged server 'Grapevine is ready'
-    URL=$(grep -m1 -oP 'Grapevine is ready: open \Khttp://[0-9.:]+' server.log)
+    URL=$(api_url server)
     ENTRY=$(address server)
 }
 
@@ -110,6 +107,16 @@ start_peer() {
     local config=()
     if [ -e "$2.toml" ]; then config=(--config "$2.toml"); fi
     start "$2" "$1" peer --port 0 --peer "$3" --data-dir "$2" --export "$2-export" "${config[@]}" "${@:4}"
+}
+
+# upgrade NAME: restarts the server, the bridge or a peer with $NEW.
+upgrade() {
+    stop "$1"
+    case $1 in
+        server) start_server "$NEW" ;;
+        bridge) start_bridge "$NEW" ;;
+        *) start_peer "$NEW" "$1" "$ENTRY" ;;
+    esac
 }
 
 exported() { eventually cmp -s "$2" "$1-export/alice/$2"; }

@@ -1,16 +1,14 @@
 # shellcheck shell=bash
-# A scenario for releases since 0.5.0, which send a changed chunk as a patch against the previous version.
+# A changed chunk travels as a patch against the previous version.
 
 received_bytes() { ops "$1" /metrics | grep -oP '^grapevine_transfer_received_bytes_total \K\d+'; }
 
-# patched_download old|new SERVER OTHER: the server, which is the only source, runs one binary; the client and the peer run
+# patched_download SERVER OTHER: the server, which is the only source, runs one binary; the client and the peer run
 # the other.
 patched_download() {
-    local other=$3 whole patched
-    say "$RELEASE: patches, $1 server"
-    begin "patches-$1"
+    local other=$2 whole patched
     printf '%s\n' '[peer]' 'ops-listen = "127.0.0.1:0"' >first.toml
-    start_cluster "$2" "$other" first
+    start_cluster "$1" "$other" first
     eventually responds /machines 'map(.state) == ["online", "online"]'
 
     head -c 6M /dev/urandom | base64 -w 4000 | sed 's/^/1/' >image
@@ -25,7 +23,7 @@ patched_download() {
     patched=$(($(received_bytes first) - whole))
     ((patched > 0 && patched < whole / 10)) || die "the second version took $patched bytes, and the first $whole"
 
-    # The data moves, as that of a renamed file does. Only newer releases can patch that, but every pair must deliver it.
+    # The data moves, as that of a renamed file does.
     { tail -n +1001 image && head -n 1000 image; } | sed 's/^2/3/' >moved
     mv moved image
     reports '.version == 3 and .wait.complete' "$other" push image --wait "$TIMEOUT_SECONDS"

@@ -1,8 +1,6 @@
 # shellcheck shell=bash
-# Scenarios for releases since 0.3.0, whose machines and clients take part in staged rollouts. The peers "first", "second"
-# and "third" deploy the directory "site". Its policy tries the canary "first", and then pauses.
-
-has_policies() { ! is_legacy && [ "$RELEASE" != 0.2.0 ]; }
+# Staged rollouts. The peers "first", "second" and "third" deploy the directory "site". Its policy tries the canary "first", and
+# then pauses.
 
 # start_staged_fleet SERVER OTHER THIRD: publishes version 1 and sets the policy. OTHER runs all but "third" and the server.
 start_staged_fleet() {
@@ -30,7 +28,15 @@ push_candidate() {
     echo "$2" >site/index.html
     start "push-$2" "$1" push site --url "$URL" --user alice --wait "$TIMEOUT_SECONDS"
     eventually contains first-live/index.html "$2"
-    eventually stages_are paused
+    eventually responds "/files/$(<site.id)/stages" '.state == "paused"'
+}
+
+# expect_push NAME STATUS: waits for the process push-NAME.
+expect_push() {
+    local status=0
+    wait "${PIDS[push-$1]}" || status=$?
+    unset "PIDS[push-$1]"
+    [ "$status" = "$2" ] || die "the push of '$1' exited with status $status instead of $2"
 }
 
 # expect_fleet DIRECTORY CANARY_HOOKS OTHER_HOOKS: checks the live release and every command so far on all three peers.
@@ -40,12 +46,10 @@ expect_fleet() {
     expect_live third "$1" "$3"
 }
 
-# mixed_rollouts old|new SERVER OTHER: the server and the peer "third" run one binary; the client and the others run the other.
+# mixed_rollouts SERVER OTHER: the server and the peer "third" run one binary; the client and the others run the other.
 mixed_rollouts() {
-    local other=$3 canary='check 1,reload 1' rest='check 1,reload 1'
-    say "$RELEASE: staged rollouts, $1 server"
-    begin "rollouts-$1"
-    start_staged_fleet "$2" "$other" "$2"
+    local other=$2 canary='check 1,reload 1' rest='check 1,reload 1'
+    start_staged_fleet "$1" "$other" "$1"
 
     # A failed `health` aborts the rollout at the canary.
     touch site/unhealthy
@@ -75,7 +79,6 @@ mixed_rollouts() {
     expect_fleet version-1 "$canary,check 3,reload 3" "$rest,check 3,reload 3"
 
     bypass_stages "$other"
-    if [ "$1" = new ] && ! has_turns; then pace_old_peers; fi
     stop first second third bridge server
 }
 
@@ -103,33 +106,14 @@ expect_turns() {
     rm slow-reloads
 }
 
-# Continues bypass_stages with a new server. The 0.3.0 peers "first" and "second" revert one at a time, and cannot be held.
-pace_old_peers() {
-    local old
-    old=$(client "$NEW" machines --json | jq -r --arg release "$RELEASE" 'map(select(.version == $release))[0].name')
-    if client "$NEW" machines hold "$old" >>client.log; then die "an old peer was held"; fi
-    grep -q "$old is too old to obey a hold" client.log || die "the refusal of the hold gave no reason"
-    client "$NEW" policy site --stages 100%,pause --soak 0 >>client.log
-    push_candidate "$NEW" late
-    : >slow-reloads
-    client "$NEW" rollout abort site >>client.log
-    expect_push late 1
-    expect_turns 3
-    client "$NEW" rollback site --to 1 --wait "$TIMEOUT_SECONDS" >>client.log
-    grep -q "too old to take turns.*$old" client.log || die "the rollback did not name the old peers"
-}
-
 # upgrade_during_rollout resume|abort PROCESS...: upgrades the server and the canary in this order, while the canary runs a
 # candidate and an old client waits. The peer "second" is never upgraded, and "third" before its trial.
 upgrade_during_rollout() {
     local process peer canary='check 1,reload 1,check 2,reload 2'
-    say "$RELEASE: upgrade during a rollout, then $1"
-    begin "upgrade-$1"
     start_staged_fleet "$OLD" "$OLD" "$OLD"
     push_candidate "$OLD" candidate
     for process in "${@:2}" third; do
-        stop "$process"
-        if [ "$process" = server ]; then start_server "$NEW"; else start_peer "$NEW" "$process" "$ENTRY"; fi
+        upgrade "$process"
         for peer in first second third; do eventually is_ready "$peer"; done
         eventually responds /machines 'map(.state) == ["online", "online", "online", "online"]'
         responds "/files/$(<site.id)/stages" '.state == "paused" and .healthy == 1' ||

@@ -1,8 +1,6 @@
 # shellcheck shell=bash
-# Scenarios for releases since 0.5.0, which declare services. The peers "first", "second" and "third" run the service
-# "shop" of the files "code" and "settings", one machine at a time. All append their commands to the file "steps".
-
-has_services() { has_turns && [ "$RELEASE" != 0.4.0 ]; }
+# A declared service. The peers "first", "second" and "third" run the service "shop" of the files "code" and "settings", one
+# machine at a time. All append their commands to the file "steps".
 
 write_service_hook() {
     cat >hook.sh <<'SH'
@@ -34,24 +32,29 @@ configure_service() {
 
 # start_service SERVER OTHER THIRD: OTHER runs all but "third" and the server.
 start_service() {
+    start_cluster "$1" "$2"
+    start_service_peers "$2" "$3"
+}
+
+# start_service_peers OTHER THIRD: publishes the first versions, and waits until the three peers run them.
+start_service_peers() {
     local peer name
     write_service_hook
-    start_cluster "$1" "$2"
     for name in code settings; do
         echo one >"$name"
-        reports '.version == 1' "$2" push "$name"
+        reports '.version == 1' "$1" push "$name"
         jq -er .id output.json >"$name.id"
     done
 
     for peer in first second third; do configure_service "$peer"; done
     for peer in first second; do
-        enrol "$2" "$peer" peer
-        start_peer "$2" "$peer" "$ENTRY"
+        enrol "$1" "$peer" peer
+        start_peer "$1" "$peer" "$ENTRY"
     done
-    enrol "$3" third peer
-    start_peer "$3" third "$ENTRY"
+    enrol "$2" third peer
+    start_peer "$2" third "$ENTRY"
     wait_for_service
-    expect_service "$2" one one
+    expect_service "$1" one one
     [ "$(grep -c reload steps)" = 3 ] || die "the first start ran '$(paste -sd, steps)' instead of one reload each"
     : >steps
 }
@@ -59,7 +62,7 @@ start_service() {
 wait_for_service() {
     local peer
     for peer in first second third; do eventually is_ready "$peer"; done
-    eventually responds /machines 'map(.state) == ["online", "online", "online", "online"]'
+    eventually responds /machines 'all(.state == "online") and (map(select(.deployments != [])) | length) == 3'
 }
 
 # expect_service CLIENT CODE SETTINGS: waits for both deliveries, and checks what each peer has live.
@@ -91,12 +94,10 @@ start_push() {
     start "push-$2" "$1" push "$2" --url "$URL" --user alice --wait "$TIMEOUT_SECONDS"
 }
 
-# mixed_service old|new SERVER OTHER: the server and the peer "third" run one binary; the client and the others run the other.
+# mixed_service SERVER OTHER: the server and the peer "third" run one binary; the client and the others run the other.
 mixed_service() {
-    local other=$3
-    say "$RELEASE: a declared service, $1 server"
-    begin "service-$1"
-    start_service "$2" "$other" "$2"
+    local other=$2
+    start_service "$1" "$other" "$1"
     reports '[.[].services[]? | select(.name == "shop").deployments | length] == [2, 2, 2]' "$other" machines
 
     # The rollouts of both names share the service's limit.
@@ -106,10 +107,6 @@ mixed_service() {
     expect_push settings 0
     expect_service "$other" two two
     expect_reloads first first second second third third
-    if [ "$1" = old ] && ! has_slots; then
-        grep -q 'the server is too old' push-code.log || die "push did not warn about the old server"
-        grep -q 'the server is too old' client.log || die "status did not warn about the old server"
-    fi
 
     start_push "$other" settings broken
     expect_push settings 1
@@ -120,13 +117,12 @@ mixed_service() {
     expect_service "$other" two one
     expect_reloads first second third
 
-    # One peer is upgraded, and one returns to the old release.
-    stop second third
-    start_peer "$2" second "$ENTRY"
-    start_peer "$other" third "$ENTRY"
+    # One of these two has run the old release.
+    upgrade second
+    upgrade third
     wait_for_service
     expect_service "$other" two one
-    [ ! -s steps ] || die "a change of binary ran '$(paste -sd, steps)'"
+    [ ! -s steps ] || die "an upgrade ran '$(paste -sd, steps)'"
 
     remove_service
     stop first second third bridge server
@@ -144,55 +140,49 @@ remove_service() {
     done
 }
 
-# switch_during_soak upgrade|downgrade FROM TO: the canary changes its binary in its soak, and the server at the next pause.
-switch_during_soak() {
+# The canary is upgraded in its soak, and the server at the next pause.
+upgrade_during_soak() {
     local stages
-    say "$RELEASE: $1 during a service's soak"
-    begin "soak-$1"
-    start_service "$2" "$2" "$2"
+    start_service "$OLD" "$OLD" "$OLD"
     stages=/files/$(<code.id)/stages
-    client "$2" policy code --stages 1,pause,100% --max-parallel 1 --soak 4s >>client.log
+    client "$OLD" policy code --stages 1,pause,100% --max-parallel 1 --soak 4s >>client.log
 
-    start_push "$2" code two
+    start_push "$OLD" code two
     eventually grep -q 'first undrain' steps
     stop first
     responds "$stages" '.state == "running" and .healthy == 0' || die "the soak ended before the canary had stopped"
-    start_peer "$3" first "$ENTRY"
+    start_peer "$NEW" first "$ENTRY"
     eventually responds "$stages" '.state == "paused" and .healthy >= 1'
 
-    stop server
-    start_server "$3"
+    upgrade server
     wait_for_service
-    client "$3" rollout resume code >>client.log
+    client "$NEW" rollout resume code >>client.log
     expect_push code 0
-    expect_service "$3" two one
+    expect_service "$NEW" two one
     expect_reloads first second third
     stop first second third bridge server
 }
 
-# switch_during_turn upgrade|downgrade FROM TO: a peer dies while it drains for a rollback. It and the server return with TO.
-switch_during_turn() {
+# A peer dies while it drains for a rollback. The server is upgraded, and then that peer.
+upgrade_during_turn() {
     local drained
-    say "$RELEASE: $1 of a drained machine"
-    begin "drained-$1"
-    start_service "$2" "$2" "$2"
-    start_push "$2" settings two
+    start_service "$OLD" "$OLD" "$OLD"
+    start_push "$OLD" settings two
     expect_push settings 0
     expect_reloads first second third
 
     touch stall-drain
-    reports '.version == 3' "$2" rollback settings --to 1
+    reports '.version == 3' "$OLD" rollback settings --to 1
     eventually test -s steps
     read -r drained _ <steps
     crash "$drained"
     rm stall-drain
 
-    stop server
-    start_server "$3"
+    upgrade server
     eventually responds /machines 'map(select(.state == "online")) | length == 3'
-    start_peer "$3" "$drained" "$ENTRY"
+    start_peer "$NEW" "$drained" "$ENTRY"
     wait_for_service
-    expect_service "$3" one one
+    expect_service "$NEW" one one
     expect_reloads first second third
     stop first second third bridge server
 }

@@ -1,18 +1,17 @@
 # shellcheck shell=bash
-# A scenario for releases since 0.6.0, which have sets, restarts and drains. It uses the service of services.sh.
-
-has_slots() { has_services && [ "$RELEASE" != 0.5.0 ]; }
+# Sets, restarts and drains. It uses the service of services.sh.
 
 # operate CLIENT ARGUMENT...: runs a command, and waits for its result.
 operate() { client "$@" --wait "$TIMEOUT_SECONDS" >>client.log || die "'${*:2}' failed: $(tail -n 1 client.log)"; }
 
-# sets_restarts_and_drains old|new SERVER OTHER: the server and the peer "third" run one binary; the client and the others
+# has_steps STEP COUNT
+has_steps() { [ "$(grep -c " $1$" steps)" = "$2" ]; }
+
+# sets_restarts_and_drains SERVER OTHER: the server and the peer "third" run one binary; the client and the others
 # run the other.
 sets_restarts_and_drains() {
-    local other=$3 drained
-    say "$RELEASE: sets, restarts and drains, $1 server"
-    begin "slots-$1"
-    start_service "$2" "$other" "$2"
+    local other=$2 drained
+    start_service "$1" "$other" "$1"
 
     echo two | tee code >settings
     operate "$other" push code --with settings=settings
@@ -22,11 +21,10 @@ sets_restarts_and_drains() {
     operate "$other" restart shop
     expect_reloads first second third
 
-    # The drained peer changes its binary, and the rollback of the set waits for it.
-    drained=$("$other" cluster status --json --data-dir second | jq -er .machine)
+    # The drained peer restarts with $NEW, and the rollback of the set waits for it.
+    drained=$(machine_id second)
     operate "$other" machines drain "$drained"
-    stop second
-    start_peer "$2" second "$ENTRY"
+    upgrade second
     eventually responds /services/shop '[.machines[] | select(.machine_state == "online").state] | sort == ["drained", "live", "live"]'
     reports '.version == 3' "$other" rollback settings
     eventually responds /services/shop 'any(.machines[]; .wait != null)'
@@ -36,14 +34,12 @@ sets_restarts_and_drains() {
     expect_service "$other" one one
     expect_reloads first second third
 
-    # Either the server ignores --now, or one peer does.
-    operate "$NEW" restart shop --now 2>warning
-    grep -q 'too old' warning client.log || die "restart --now has not said what is too old for it"
-    if [ "$1" = old ]; then
-        expect_reloads first second third
-    else
-        [ "$(grep ' reload$' steps | sort | paste -sd,)" = "first reload,second reload,third reload" ] ||
-            die "restart --now has not reloaded each machine once: $(paste -sd, steps)"
-    fi
+    # No drain ends before all three have begun, so the restart must ignore max-parallel.
+    touch stall-drain
+    client "$other" restart shop --now >>client.log
+    eventually has_steps drain 3
+    rm stall-drain
+    eventually has_steps undrain 3
+    has_steps reload 3 || die "restart --now has not reloaded each machine once: $(paste -sd, steps)"
     stop first second third bridge server
 }
