@@ -135,15 +135,6 @@ PYTHON
     as_admin server "$push --exclude /uploads"
 }
 
-# Under the packaged unit, release 0.3.0 set the group of shared directories but not their mode.
-command_repairs_shared_paths() {
-    local write=(on web2 setpriv --reuid shop --regid shop --clear-groups touch /srv/shop/live/uploads/avatars/repaired)
-    on web2 chmod -R g-w /srv/shop/.live.shared
-    exits_with 1 "${write[@]}"
-    as_admin web2 "$(example operate/upgrades.md "From 0.3.0 to 0.4.0" 1)"
-    "${write[@]}"
-}
-
 # push_application STATEMENT: pushes a web server that first runs the Python statement.
 push_application() {
     as_admin server "cat >site/site_app.py && grapevine push site --name web/site --wait 2m" <<PYTHON

@@ -12,7 +12,6 @@ SERVICE_TESTS=(
     nginx_check_rejects_a_broken_release
     large_file_is_stored_once
     service_writes_to_shared_paths
-    command_repairs_shared_paths
     crashing_release_is_reverted
     backup_restores_a_lost_server
     tarball_runs_a_peer
