@@ -12,6 +12,8 @@ use crate::text::{self, is_separator, unescape_line_breaks};
 pub enum PemError {
     #[error("the file is DER or PKCS #12, not PEM; convert it with `openssl x509`, `openssl pkey` or `openssl pkcs12`")]
     Binary,
+    #[error("the file is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8")]
+    Encoding,
     #[error("the PEM text is encoded in Base64 a second time; decode it with `base64 -d`")]
     DoubleEncoded,
     #[error("the private key is encrypted; remove the passphrase with `openssl pkey -in FILE -out NEW`")]
@@ -92,6 +94,7 @@ pub fn normalise(file: &[u8]) -> Result<String, PemError> {
         repaired if !repaired.is_empty() => Ok(repaired),
         // DER begins with the tag of a sequence.
         _ if file.starts_with(&[0x30]) && text::decode(file).is_err() => Err(PemError::Binary),
+        _ if text.contains('\0') => Err(PemError::Encoding),
         _ if text::unquote(&text).starts_with("LS0tLS1CRUdJTi") => Err(PemError::DoubleEncoded),
         empty => Ok(empty),
     }
@@ -161,5 +164,7 @@ mod tests {
         }
         assert_eq!(certificates(section("PRIVATE KEY").as_bytes()), Err(PemError::UnexpectedKey));
         assert_eq!(certificates(b"\x30\x82\x01\x00"), Err(PemError::Binary));
+        let unmarked: Vec<_> = section("CERTIFICATE").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(certificates(&unmarked), Err(PemError::Encoding));
     }
 }

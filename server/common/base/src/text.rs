@@ -4,26 +4,20 @@ use std::borrow::Cow;
 use std::path::Path;
 use std::{fs, io};
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 
 const QUOTES: [char; 10] = ['"', '\'', '`', '“', '”', '„', '‘', '’', '«', '»'];
 
-/// Decodes UTF-8 or UTF-16 and removes the BOM.
-///
-/// # Errors
-/// Fails for other encodings.
+/// Decodes UTF-8, or UTF-16 with a BOM, and removes the BOM.
 pub fn decode(bytes: &[u8]) -> io::Result<Cow<'_, str>> {
-    let (encoding, bom_len) = Encoding::for_bom(bytes).unwrap_or(match bytes {
-        // Every supported format begins with ASCII.
-        [1..=255, 0, ..] => (UTF_16LE, 0),
-        [0, 1..=255, ..] => (UTF_16BE, 0),
-        _ => (UTF_8, 0),
-    });
-    encoding
-        .decode_without_bom_handling_and_without_replacement(bytes.get(bom_len..).unwrap_or_default())
-        .filter(|text| !text.contains('\0'))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the text is not UTF-8 or UTF-16; save it as UTF-8"))
+    let (text, _encoding, is_malformed) = UTF_8.decode(bytes);
+    // Without its BOM, UTF-16 passes for UTF-8 with a NUL beside each letter.
+    if is_malformed || text.contains('\0') {
+        let reason = "the text is neither UTF-8 nor UTF-16 with a byte order mark; save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(text)
 }
 
 /// Reads and decodes a text file, and converts CRLF line endings to LF. Blocking.
@@ -71,14 +65,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unicode_encodings_are_detected() {
-        for text in ["[\"Ä\"]\r\n", "\u{feff}[\"Ä\"]"] {
-            let utf16 = |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect::<Vec<_>>();
-            for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                assert_eq!(parse_json::<Vec<String>>(&bytes).unwrap(), ["Ä"]);
-            }
+    fn utf16_needs_a_byte_order_mark() {
+        let utf16 = |text: &str| {
+            [u16::to_le_bytes, u16::to_be_bytes].map(|order| text.encode_utf16().flat_map(order).collect::<Vec<_>>())
+        };
+        let marked = "\u{feff}[\"Ä\"]\r\n";
+        for bytes in utf16(marked).into_iter().chain([marked.into(), "[\"Ä\"]".into()]) {
+            assert_eq!(parse_json::<Vec<String>>(&bytes).unwrap(), ["Ä"]);
         }
-        assert!(parse_json::<String>(b"\"\xc4\"").unwrap_err().to_string().contains("save it as UTF-8"));
+        for bytes in utf16("[\"a\"]").into_iter().chain([b"[\"\xc4\"]".to_vec()]) {
+            let error = parse_json::<Vec<String>>(&bytes).unwrap_err().to_string();
+            assert!(error.contains("UTF-16 with a byte order mark; save it as UTF-8"), "{error}");
+        }
     }
 
     #[test]

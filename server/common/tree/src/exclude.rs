@@ -8,7 +8,6 @@ use grapevine_base::text::unquote;
 use crate::exclude::glob::Glob;
 
 pub(crate) mod filter;
-mod git_pattern;
 pub(crate) mod gitignore;
 mod glob;
 mod typed_path;

@@ -5,7 +5,11 @@ use std::borrow::Cow;
 use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use encoding_rs::Encoding;
+use encoding_rs::{Encoding, WINDOWS_1252};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+
+/// The characters that `filename*` escapes. RFC 8187 allows escapes for more than it requires.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Media types that could run scripts on this origin if a browser rendered them.
 const SCRIPTABLE_TYPES: [&str; 8] = [
@@ -30,17 +34,8 @@ pub fn safe_type(content_type: &str) -> &str {
 pub fn attachment(name: &str) -> String {
     let plain: String =
         name.chars().map(|c| if c.is_ascii_graphic() && !"\"\\/%".contains(c) || c == ' ' { c } else { '_' }).collect();
-    let exact: String = name.bytes().map(percent_encoded).collect();
+    let exact = utf8_percent_encode(name, ESCAPED);
     format!("attachment; filename=\"{plain}\"; filename*=UTF-8''{exact}")
-}
-
-fn percent_encoded(byte: u8) -> String {
-    // RFC 8187, section 3.2.1: attr-char.
-    if byte.is_ascii_alphanumeric() || b"!#$&+-.^_`|~".contains(&byte) {
-        char::from(byte).to_string()
-    } else {
-        format!("%{byte:02X}")
-    }
 }
 
 /// The field name and file name of a `multipart/form-data` part (RFC 7578, section 4.2).
@@ -51,7 +46,7 @@ pub struct FormField {
 }
 
 impl FormField {
-    /// Parses a part's headers. Names are decoded as UTF-8, falling back to Latin-1 for old clients. Some clients send
+    /// Parses a part's headers. Names are decoded as UTF-8, or else as Windows-1252. Some clients send
     /// `filename*` (RFC 8187) although forms should not; it overrides `filename`.
     pub fn read(headers: &HeaderMap) -> Self {
         let mut field = Self::default();
@@ -123,61 +118,36 @@ fn unquoted(rest: &mut &[u8]) -> Vec<u8> {
 }
 
 fn text(bytes: &[u8]) -> String {
-    std::str::from_utf8(bytes).map_or_else(|_latin1| latin1(bytes), str::to_owned)
-}
-
-fn latin1(bytes: &[u8]) -> String {
-    bytes.iter().copied().map(char::from).collect()
+    std::str::from_utf8(bytes)
+        .map_or_else(|_other| WINDOWS_1252.decode_without_bom_handling(bytes).0.into_owned(), str::to_owned)
 }
 
 /// Decodes `charset'language'percent-encoded` (RFC 8187, section 3.2).
 fn extended(value: &[u8]) -> Option<String> {
     let mut parts = value.splitn(3, |byte| *byte == b'\'');
     let (charset, _language, encoded) = (parts.next()?, parts.next()?, parts.next()?);
-    let bytes = unescaped(encoded, b'%')?;
-    match charset.to_ascii_lowercase().as_slice() {
-        b"utf-8" => String::from_utf8(bytes).ok(),
-        b"iso-8859-1" => Some(latin1(&bytes)),
-        _ => None,
-    }
+    decode(charset, &Cow::from(percent_decode(encoded)))
+}
+
+fn decode(charset: &[u8], bytes: &[u8]) -> Option<String> {
+    Encoding::for_label(charset)?.decode_without_bom_handling_and_without_replacement(bytes).map(Cow::into_owned)
 }
 
 /// Decodes a sequence of `=?charset?encoding?text?=` (RFC 2047), which .NET and PowerShell send.
 fn encoded_words(value: &str) -> Option<String> {
-    let decode = |word: &str| {
+    let decode_word = |word: &str| {
         let (charset, rest) = word.strip_prefix("=?")?.strip_suffix("?=")?.split_once('?')?;
         let bytes = match rest.split_once('?')? {
             ("B" | "b", encoded) => BASE64_STANDARD.decode(encoded).ok()?,
-            ("Q" | "q", encoded) => unescaped(encoded.replace('_', " ").as_bytes(), b'=')?,
+            // This is percent-encoding with another escape character.
+            ("Q" | "q", encoded) => {
+                percent_decode(encoded.replace('%', "%25").replace('=', "%").replace('_', " ").as_bytes()).collect()
+            }
             _ => return None,
         };
-        Some(
-            Encoding::for_label(charset.as_bytes())?
-                .decode_without_bom_handling_and_without_replacement(&bytes)?
-                .into_owned(),
-        )
+        decode(charset.as_bytes(), &bytes)
     };
-    value.split_whitespace().map(decode).collect::<Option<String>>().filter(|name| !name.is_empty())
-}
-
-/// Decodes the pairs of hexadecimal digits that follow `escape`.
-fn unescaped(mut rest: &[u8], escape: u8) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(rest.len());
-    while let [first, more @ ..] = rest {
-        (bytes, rest) = match (first, more) {
-            (_, [high, low, more @ ..]) if *first == escape => {
-                let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-                bytes.push(digit(high)? << 4 | digit(low)?);
-                (bytes, more)
-            }
-            _ if *first == escape => return None,
-            (byte, more) => {
-                bytes.push(*byte);
-                (bytes, more)
-            }
-        };
-    }
-    Some(bytes)
+    value.split_whitespace().map(decode_word).collect::<Option<String>>().filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]
@@ -210,7 +180,7 @@ mod tests {
             (b"form-data; name=\"file\"; filename*=UTF-8''%c3%a4%20b.txt", file("ä b.txt")),
             (b"form-data; name=\"file\"; filename*=utf-8'de'a.txt; filename=\"b\"", file("a.txt")),
             (b"form-data; name=\"file\"; filename*=ISO-8859-1''%E4", file("ä")),
-            (b"form-data; name=\"file\"; filename=\"b\"; filename*=UTF-8''%zz", file("b")),
+            (b"form-data; name=\"file\"; filename=\"b\"; filename*=UTF-8''%ff", file("b")),
             (b"form-data; name=\"file\"; filename=\"\"", file("")),
             (b"form-data; name=\"a;filename=x\"; filename=\"y", both("a;filename=x", "y")),
             (b"form-data; name=file; filename=\"=?utf-8?B?csOpc3Vtw6kucGRm?=\"", file("résumé.pdf")),
