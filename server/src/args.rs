@@ -8,7 +8,7 @@ use clap::{Arg, Args, Parser, Subcommand, value_parser};
 use grapevine_base::flag_values::path;
 use grapevine_base::secret;
 use grapevine_bench::args::Bench;
-use grapevine_client::endpoint::{Endpoint, Token};
+use grapevine_client::endpoint::{Endpoint, Proxy, Token};
 use shared::ids::{ClusterName, UserId};
 
 use crate::args::accounts::{Token as TokenCommand, User};
@@ -47,7 +47,6 @@ pub mod limits;
 pub mod machines;
 pub mod names;
 pub mod peer;
-pub(crate) mod proxy;
 pub mod push;
 pub mod republish;
 pub mod restart;
@@ -303,7 +302,6 @@ pub struct CaFlags {
 
 /// Options shared by commands that connect to a server's API.
 #[derive(Debug, Clone, Args)]
-#[command(arg = proxy::flag())]
 pub struct ClientFlags {
     /// API token, for servers with accounts. Prefer `GRAPEVINE_TOKEN`: other local users can see command-line
     /// arguments.
@@ -311,6 +309,10 @@ pub struct ClientFlags {
     pub token: Option<Token>,
     #[command(flatten, next_help_heading = CONNECTION)]
     pub authorities: CaFlags,
+    /// HTTP proxy to connect through, such as `http://proxy.example:3128`. Without it, an https server is reached through
+    /// `HTTPS_PROXY`, unless `NO_PROXY` lists it.
+    #[arg(long, value_name = "URL", env = "GRAPEVINE_PROXY", help_heading = CONNECTION, hide_env_values = true)]
+    pub proxy: Option<Proxy>,
 }
 
 /// The server to connect to, and the user to act as.

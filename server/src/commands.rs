@@ -21,6 +21,7 @@ use grapevine_lab::concurrency;
 use grapevine_lab::simulate::{self, SimulateError, SimulateOptions};
 use grapevine_net::pki::ClusterError;
 use grapevine_net::tls::{Trust, TrustError};
+use grapevine_p2p::host::HostStore;
 use grapevine_p2p::transfer::scrub::{self, ScrubConfig};
 use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
 use grapevine_pipeline::broker::BrokerError;
@@ -30,6 +31,7 @@ use grapevine_storage::installation::SetupError;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::migration::MigrationError;
+use grapevine_supervisor::store_feed::StoreFeed;
 use shared::gossip::config::Config;
 use shared::ids::ClusterName;
 use shared::wire::enrolment::Role;
@@ -98,6 +100,8 @@ pub enum BadInput {
          '#{1}'`, or make root the owner with `chown -R`"
     )]
     Others(String, u32),
+    #[error("a password in the server URL and a token both need the Authorization header; omit one")]
+    PasswordAndToken,
     #[error("base path {0} conflicts with the server route {1}; choose another --base-path")]
     BasePath(BasePath, String),
     #[error("failed to listen on {0}{hint}", hint = port_in_use_hint(.1))]
@@ -380,6 +384,7 @@ fn start_scrub(flags: &ContentFlags, data_dir: &Path, blobs: &SharedBlobs, store
         interval: flags.scrub_interval,
         bytes_per_second: flags.scrub_limit,
     };
+    let store = store.map(|store| Arc::new(StoreFeed(store)) as Arc<dyn HostStore>);
     tasks.spawn(scrub::run(config, blobs.clone(), store, tasks.token().clone()));
 }
 

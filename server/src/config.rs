@@ -232,7 +232,6 @@ fn complete(
     layers: &Layers<'_>,
 ) -> Result<(), ConfigError> {
     apply_url_flag(command, matches)?;
-    args::proxy::apply(command, innermost(matches), layers.variable).map_err(ConfigError::Flags)?;
     match command {
         args::Command::Serve(serve) => {
             serve.keep_versions_given = layers.is_given(matches, "keep-versions");

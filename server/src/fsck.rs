@@ -8,12 +8,13 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::{explain, root_cause};
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::listing::{DAMAGED_DIR, hashes_in, move_non_directory, set_aside, size_at};
 use grapevine_blob::{digest, directory};
-use grapevine_storage::blobs::damage::{BlobFault, Inode};
-use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, LOST_DIR, TEMP_DIR, hashes_in, move_non_directory, size_at};
-use grapevine_storage::sqlite::DbError;
-use grapevine_storage::sqlite::connections::open_read_only;
+use grapevine_sqlite::DbError;
+use grapevine_sqlite::connections::open_read_only;
+use grapevine_storage::blobs::{BlobStore, LOST_DIR, TEMP_DIR};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::startup::{CATALOGUE_FILE, TABLES, evidence_of_catalogue, leftover_blobs};
 use grapevine_storage::store::{metadata, schema};
@@ -202,7 +203,7 @@ impl<W: Write> Check<'_, W> {
         let exists = fault != BlobFault::Missing;
         let contents = self.contents.clone();
         if matches!(verify_blob(&lost, hash, None), Ok(None)) {
-            let restore = || (!exists || contents.set_aside(hash, DAMAGED_DIR)) && contents.find_again(hash);
+            let restore = || (!exists || set_aside(contents.dir(), hash, DAMAGED_DIR)) && contents.find_again(hash);
             let message = format!(
                 "{}: {fault}, but an intact copy exists at {} (used by {files})",
                 path.display(),
@@ -215,7 +216,7 @@ impl<W: Write> Check<'_, W> {
              peer, or upload the same content again",
             path.display()
         );
-        if self.repair && exists && contents.set_aside(hash, DAMAGED_DIR) {
+        if self.repair && exists && set_aside(contents.dir(), hash, DAMAGED_DIR) {
             // Quarantining does not make the file readable, so the problem remains.
             return self.fault(&format!("{message}; moved the damaged blob to contents/{DAMAGED_DIR}"));
         }
@@ -240,7 +241,9 @@ impl<W: Write> Check<'_, W> {
             }
             let contents = self.contents.clone();
             let message = format!("{}: not referenced by any file", path.display());
-            self.repairable(&message, &format!("moved to contents/{LOST_DIR}"), || contents.set_aside(hash, LOST_DIR))?;
+            self.repairable(&message, &format!("moved to contents/{LOST_DIR}"), || {
+                set_aside(contents.dir(), hash, LOST_DIR)
+            })?;
         }
         Ok(())
     }

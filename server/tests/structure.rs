@@ -86,9 +86,42 @@ fn cycle_check_finds_indirect_cycles() {
     assert_eq!(cyclic_imports(&files.map(|(path, code)| (path.to_owned(), code.to_owned())).into()).len(), 3);
 }
 
+/// Returns the manifests of the crates in `dir`, which is relative to this package.
+fn manifests_in(dir: &str) -> Vec<String> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
+    let crates = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).chain([dir]);
+    let manifests: Vec<_> = crates.filter_map(|dir| fs::read_to_string(dir.join("Cargo.toml")).ok()).collect();
+    assert!(!manifests.is_empty());
+    manifests
+}
+
+#[test]
+fn crates_depend_only_on_code_that_runs_where_they_do() {
+    let name =
+        |manifest: &String| manifest.parse::<toml::Table>().unwrap()["package"]["name"].as_str().unwrap().to_owned();
+    for (dir, forbidden) in [
+        ("peer", &["hub", "client", "dev"][..]),
+        ("client", &["hub", "peer", "dev"]),
+        ("common", &["hub", "peer", "client", "dev"]),
+    ] {
+        let forbidden: Vec<_> = forbidden.iter().flat_map(|dir| manifests_in(dir)).map(|it| name(&it)).collect();
+        for manifest in manifests_in(dir) {
+            let table: toml::Table = manifest.parse().unwrap();
+            let used = table["dependencies"].as_table().unwrap().keys();
+            let used: Vec<_> = used.filter(|dependency| forbidden.contains(dependency)).collect();
+            assert!(used.is_empty(), "{} depends on {used:?}", name(&manifest));
+        }
+    }
+}
+
 #[test]
 fn peer_traffic_goes_through_the_connection_module() {
-    let users = ["server/peer/p2p/", "server/hub/pipeline/src/bridge", "server/common/net/src/peer_client"];
+    let users = [
+        "server/peer/p2p/",
+        "server/hub/supervisor/",
+        "server/hub/pipeline/src/bridge",
+        "server/common/net/src/peer_client",
+    ];
     assert!(users.iter().all(|user| sources().keys().any(|path| path.starts_with(user))));
     assert_none("raw sockets bypass peer authentication", |path, code| {
         users.iter().any(|user| path.starts_with(user))

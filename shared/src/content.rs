@@ -9,7 +9,6 @@ pub mod bitset;
 pub mod block_patch;
 pub mod blocks;
 pub mod chunker;
-pub mod delta;
 pub mod fetch;
 pub mod io;
 pub mod manifest;

@@ -41,7 +41,7 @@ pub fn App() -> impl IntoView {
     let listing = Listing::new(session);
     let uploads = Uploads::new(session, Callback::new(move |file: FileOut| listing.insert(file)));
     let has_lessons = move || session.learns.get() && !user::are_experiments_disabled();
-    let is_lab_disabled = move || session.tab() == Some(Tab::Lab) && user::are_experiments_disabled();
+    let is_lab_disabled = move || session.tab() == Tab::Lab && user::are_experiments_disabled();
     // The layout of Live depends on whether this is the demonstration, and on whether a name is deployed.
     let is_unsettled = move || {
         let is_known = session.in_cluster.get().is_some() && findings.releases.map(|_| ()).is_some();
@@ -70,10 +70,8 @@ pub fn App() -> impl IntoView {
             <Navigation session=session />
             <Header session=session />
             <main id="content" tabindex="-1">
-                <div class="place live" class:unsettled=flag(is_unsettled) hidden=flag(move || session.view().place != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
-                <div class="place" hidden=flag(move || session.tab().is_some())>
-                    <Later session=session is_shown=flag(move || session.tab().is_none()) fetch=|| Box::pin(lazy_modules::releases()) />
-                </div>
+                <div class="place live" class:unsettled=flag(is_unsettled) hidden=flag(move || session.tab() != Tab::Live)><Live session=session uploads=uploads faults=|| Box::pin(lazy_modules::faults()) /></div>
+                {lazy_view(session, Tab::Releases, || Box::pin(lazy_modules::releases()))}
                 {lazy_view(session, Tab::Machines, || Box::pin(lazy_modules::machines()))}
                 {lazy_view(session, Tab::Files, || Box::pin(lazy_modules::files()))}
                 {lazy_view(session, Tab::Time, || Box::pin(lazy_modules::time()))}
@@ -93,7 +91,7 @@ pub fn App() -> impl IntoView {
 
 /// Renders a view whose code is loaded on the first visit.
 fn lazy_view(session: Session, tab: Tab, loader: Loader) -> impl IntoView {
-    let is_shown = move || session.tab() == Some(tab);
+    let is_shown = move || session.tab() == tab;
     view! {
         <div class="place" class:live=matches!(tab, Tab::Simulator | Tab::Time) class:film=tab == Tab::Simulator hidden=flag(move || !is_shown())>
             <Later session=session is_shown=flag(is_shown) fetch=loader />
@@ -127,10 +125,9 @@ fn track_title(session: Session, findings: Findings) {
         let problems = session.model.with(Headline::parts).map(|(problems, _)| problems).unwrap_or_default();
         let problems = if session.stale.get() { "Disconnected" } else { &problems };
         let view = match session.address.with(|address| ReleasesRoute::at(address)) {
-            None => session.view().place.name().to_owned(),
             Some(ReleasesRoute::Problems) => "Problems".to_owned(),
             Some(ReleasesRoute::Named(name) | ReleasesRoute::Service(name)) => printable(&name),
-            Some(_) => "Releases".to_owned(),
+            Some(_) | None => session.tab().name().to_owned(),
         };
         let separator = if problems.is_empty() { "" } else { " · " };
         document().set_title(&format!("{problems}{separator}{view} · Grapevine"));

@@ -8,7 +8,7 @@ use dashboard::format;
 use dashboard::layout::scene::SelectionKind;
 use dashboard::model::connection::Connection;
 use dashboard::model::{ApplyError, Model};
-use dashboard::route::{ReleasesRoute, Tab, View};
+use dashboard::route::{Tab, View};
 use dashboard::small_map::SmallMap;
 use gloo_timers::future::TimeoutFuture;
 use leptos::ev;
@@ -198,9 +198,8 @@ impl Session {
         self.address.with(|address| View::at(address))
     }
 
-    /// Returns the current tab, or `None` in the Releases view.
-    pub(crate) fn tab(self) -> Option<Tab> {
-        self.address.with(|address| ReleasesRoute::at(address).is_none().then(|| View::at(address).place))
+    pub(crate) fn tab(self) -> Tab {
+        self.view().place
     }
 
     /// Returns the selected file, or else the most recently changed one.

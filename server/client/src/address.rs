@@ -1,12 +1,12 @@
 //! Parses the URL of a server or proxy, and refuses typing errors that would lead to another host or port.
 
-use axum::http::HeaderValue;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_net::dial::HostPort;
 use grapevine_net::tls::strip_brackets;
 use percent_encoding::percent_decode_str;
+use reqwest::header::HeaderValue;
 use url::{Host, ParseError, Url};
 
 /// A URL with a valid host and port.

@@ -1,23 +1,16 @@
-//! Parses a server URL and connects to it over TCP or TLS.
+//! Parses the URLs of a server and of a forward proxy, and an API token.
 
-use std::ffi::OsString;
+use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
-use std::{fmt, io};
 
-use axum::http::HeaderValue;
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_base::text::unquote;
-use grapevine_net::dial::{self, HostPort, Resolver};
-use grapevine_net::tls::{Stream, Trust};
-use tokio::time::timeout;
+use grapevine_net::dial::HostPort;
+use hyper_util::client::proxy::matcher::Matcher;
+use reqwest::header::HeaderValue;
 use url::Position;
 
 use crate::address::{Address, AddressError};
-use crate::proxy::{Proxy, Route};
-
-/// Timeout for connecting, including the TLS handshake.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A parsed server URL with an optional API token.
 #[derive(Debug, Clone)]
@@ -31,10 +24,34 @@ pub struct Endpoint {
     pub base: String,
     /// Name that the server's certificate must match.
     pub(crate) host: String,
-    pub(crate) route: Route,
+    /// The proxy of `--proxy`. Without it, an `https` URL uses the one in the environment.
+    pub(crate) proxy: Option<Proxy>,
     token: Option<Token>,
     /// The URL's user name and password, for a reverse proxy that asks for them.
     credentials: Option<HeaderValue>,
+}
+
+/// An HTTP forward proxy. Its `Debug` output omits the password.
+#[derive(Clone)]
+pub struct Proxy(pub(crate) Address);
+
+/// The message omits the URL, which may contain a password.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+#[error("{0}; expected http://HOST:PORT")]
+pub struct InvalidProxy(AddressError);
+
+impl FromStr for Proxy {
+    type Err = InvalidProxy;
+
+    fn from_str(text: &str) -> Result<Self, InvalidProxy> {
+        Address::parse(unquote(text), &["http"]).map(Self).map_err(InvalidProxy)
+    }
+}
+
+impl fmt::Debug for Proxy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Proxy({})", self.0.place)
+    }
 }
 
 /// An API bearer token. Its `Debug` output omits the secret.
@@ -85,7 +102,7 @@ impl FromStr for Endpoint {
             encrypted: matches!(url.scheme(), "https" | "wss"),
             base: path.strip_suffix("/ui").or(path.strip_suffix("/ws")).unwrap_or(path).to_owned(),
             host: url.host_str().unwrap_or_default().to_owned(),
-            route: Route::Direct,
+            proxy: None,
             token: None,
             credentials: url.password().and(address.credentials()),
             place: address.place,
@@ -99,10 +116,9 @@ fn without_secrets(url: &str) -> String {
 }
 
 impl Endpoint {
-    /// Sets the API token to send with requests.
     #[must_use]
-    pub fn with(self, token: Option<Token>) -> Self {
-        Self { token, ..self }
+    pub fn with(self, token: Option<Token>, proxy: Option<Proxy>) -> Self {
+        Self { token, proxy, ..self }
     }
 
     /// Returns the `Authorization` header value: the token, or else the URL's user name and password.
@@ -114,52 +130,17 @@ impl Endpoint {
         self.credentials.is_some()
     }
 
-    /// Connects through `proxy`. Without one, a TLS URL falls back to the proxy in the environment, which cannot read
-    /// the token.
-    pub fn choose_proxy(&mut self, proxy: Option<Proxy>, variable: &dyn Fn(&str) -> Option<OsString>) {
-        self.route = match proxy {
-            Some(proxy) => Route::Proxied(proxy),
-            None if self.encrypted => Route::from_environment(&self.place, variable),
-            None => Route::Direct,
-        };
-    }
-
-    /// Connects to the server. TLS URLs require `trust`.
-    ///
-    /// # Errors
-    /// Fails if the connection or TLS handshake fails, or if they take more than 5 seconds.
-    pub async fn connect(&self, trust: Option<&Trust>) -> io::Result<Stream> {
-        match self.connect_once(trust).await {
-            Err(first) if self.route.fall_back(&first) => {
-                self.connect_once(trust).await.map_err(|second| self.route.both_failed(&first, &second))
+    /// Returns the host and port of the proxy that `reqwest` connects through, for an error message.
+    pub(crate) fn proxy_place(&self) -> Option<String> {
+        match &self.proxy {
+            Some(Proxy(address)) => Some(address.place.to_string()),
+            None if self.encrypted => {
+                let proxy = Matcher::from_env().intercept(&format!("https://{}", self.place).parse().ok()?)?;
+                proxy.uri().authority().map(ToString::to_string)
             }
-            connected => connected,
+            None => None,
         }
     }
-
-    async fn connect_once(&self, trust: Option<&Trust>) -> io::Result<Stream> {
-        let connecting = async {
-            let stream = match self.route.proxy() {
-                Some(proxy) => proxy.tunnel(&self.place).await?,
-                None => dial::connect(&self.place, &Resolver::System, CONNECT_TIMEOUT).await?.0,
-            };
-            match (self.encrypted, trust) {
-                (false, _) => Ok(Stream::Plain(stream)),
-                (true, Some(trust)) => trust.encrypt(&self.host, stream).await,
-                (true, None) => Err(no_trust()),
-            }
-        };
-        let connected = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|_elapsed| Err(connect_timed_out()));
-        connected.map_err(|error| self.route.explain(error))
-    }
-}
-
-pub(crate) fn connect_timed_out() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_TIMEOUT:?}"))
-}
-
-pub(crate) fn no_trust() -> io::Error {
-    io::Error::other("cannot use TLS: no trusted CA certificates are configured")
 }
 
 #[cfg(test)]

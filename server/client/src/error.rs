@@ -11,8 +11,10 @@ use reqwest::StatusCode;
 use shared::format::printable;
 use shared::wire::rest::Problem;
 
-use crate::endpoint::{self, Endpoint};
+use crate::endpoint::Endpoint;
 
+/// Timeout for connecting, including the TLS handshake.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MISSING_USER: &str =
     "no user is given, and the server has no accounts: pass --user NAME, or write an existing name as OWNER/NAME";
 const USE_HTTPS: &str = "if the server uses HTTPS, begin its URL with https://";
@@ -56,6 +58,11 @@ impl ClientError {
     /// Returns the problem type, if Grapevine itself has rejected the request.
     pub(crate) fn kind(&self) -> Option<&str> {
         if let Self::Rejected { kind, .. } = self { kind.as_deref() } else { None }
+    }
+
+    /// Returns whether the server is still working on a request with the same idempotency key.
+    pub(crate) fn is_commit_in_progress(&self) -> bool {
+        self.kind() == Some("key-at-work")
     }
 
     /// Returns whether the request may succeed later, for example after a server restart.
@@ -102,7 +109,7 @@ impl ClientError {
     }
 
     /// Describes an answer to a plain request that is in another protocol, such as a TLS alert.
-    pub(crate) fn not_http(place: &HostPort) -> Self {
+    fn not_http(place: &HostPort) -> Self {
         Self::InvalidResponse(format!("{place} did not answer in plain HTTP; {USE_HTTPS}, or else check the port"))
     }
 
@@ -118,11 +125,14 @@ impl ClientError {
             return Self::Interrupted(place, root_cause(error));
         }
         let cause = match innermost_io_error(error) {
-            _ if error.is_timeout() => endpoint::connect_timed_out(),
+            _ if error.is_timeout() => {
+                io::Error::new(io::ErrorKind::TimedOut, format!("connection timed out after {CONNECT_TIMEOUT:?}"))
+            }
             Some(cause) if cause.kind() == io::ErrorKind::InvalidData => tls::handshake_error(&endpoint.host, cause),
             cause => io::Error::new(cause.map_or(io::ErrorKind::Other, io::Error::kind), root_cause(error)),
         };
-        Self::Connect(place, endpoint.route.explain(io::Error::new(cause.kind(), printable(&cause.to_string()))))
+        let route = endpoint.proxy_place().map(|proxy| format!("through the proxy {proxy}: ")).unwrap_or_default();
+        Self::Connect(place, io::Error::new(cause.kind(), printable(&format!("{route}{cause}"))))
     }
 }
 

@@ -1,7 +1,6 @@
 //! The commands that work with names: `push`, `pull`, `ls`, `rm`, `history` and `rollback`.
 
 use std::io::{self, Write as _};
-use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::hint::Hint;
@@ -12,12 +11,10 @@ use shared::wire::rest::FileOut;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
-use crate::publish::retry::Retry;
 
 mod batch;
 mod body;
 mod cache;
-mod commit;
 mod delta;
 pub mod error;
 mod fallback;
@@ -30,16 +27,13 @@ pub mod print;
 pub mod pull;
 pub mod push;
 pub mod releases;
-mod retry;
 pub mod rollback;
 mod secrets;
 
-/// A client that retries transient failures.
+/// Carries out those commands for one user.
 #[derive(Debug, Clone)]
 pub struct Session {
     pub client: Client,
-    /// How long an operation keeps retrying after its first failure.
-    pub retry_for: Duration,
 }
 
 impl Session {
@@ -48,7 +42,7 @@ impl Session {
     /// # Errors
     /// Fails if a request fails.
     pub async fn list(&self, prefix: Option<&str>) -> Result<Vec<FileOut>, ClientError> {
-        self.retry().run(async || self.client.names(prefix).try_collect().await).await
+        self.client.names(prefix).try_collect().await
     }
 
     /// Deletes `name` and returns its last version.
@@ -57,7 +51,7 @@ impl Session {
     /// Fails if a request fails, the name does not exist, or it gains a version meanwhile.
     pub async fn remove(&self, name: &Name) -> Result<FileOut, PublishError> {
         let latest = self.latest(name).await?;
-        match self.retry().run(async || self.client.delete_name(name, &latest).await).await {
+        match self.client.delete_name(name, &latest).await {
             // An attempt whose response was lost has deleted it.
             Err(error) if error.is_not_found() => Ok(latest),
             deleted => Ok(deleted.map(|()| latest)?),
@@ -65,7 +59,7 @@ impl Session {
     }
 
     pub(crate) async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
-        let found = self.retry().run(async || self.client.named(name).await).await?;
+        let found = self.client.named(name).await?;
         found.ok_or_else(|| {
             PublishError::Refused(format!("you have no file named {name}; list names with {}", Hint::client("ls")))
         })
@@ -73,7 +67,7 @@ impl Session {
 
     /// Returns a retained version.
     async fn version(&self, name: &Name, latest: &FileOut, version: u64) -> Result<FileOut, PublishError> {
-        let newer = self.retry().run(async || self.client.history(&latest.id, |old| old.version >= version).await);
+        let newer = self.client.history(&latest.id, |old| old.version >= version);
         let problem = match newer.await?.pop().filter(|oldest| oldest.version == version) {
             Some(file) if !file.pruned => return Ok(file),
             Some(_) => "was pruned, because the server retains only the newest versions",
@@ -84,10 +78,6 @@ impl Session {
 
     fn history_hint(&self, name: &Name) -> Hint {
         self.client.hint("history").operand(name.as_str())
-    }
-
-    pub(crate) fn retry(&self) -> Retry {
-        Retry::new(self.retry_for)
     }
 }
 

@@ -78,14 +78,8 @@ pub(crate) fn print(
 /// Describes the machines that will switch at the promotion, if there are any.
 pub fn unstaged(stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.unstaged).filter(|names| !names.is_empty())?;
-    let reason = "they do not deploy the name, or their Grapevine is too old, so they all switch at the promotion";
+    let reason = "they do not deploy the name, so they all switch at the promotion";
     Some(printable(&format!("the stages do not cover {}: {reason}", listed(names))))
-}
-
-/// Warns about a server that lifts the limit after a failure.
-pub fn old_server(stages: &StagesOut) -> Option<&'static str> {
-    (!stages.keeps_slots)
-        .then_some("the server is too old to keep to max-parallel after a failure; upgrade it to Grapevine 0.6.0")
 }
 
 /// Describes an open rollout, or the machines that have yet to leave one that has ended.
@@ -95,8 +89,7 @@ pub(crate) fn activity(owner: &str, name: &str, stages: &StagesOut) -> Option<St
 
 fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
-    // Servers up to Grapevine 0.5.0 send only the sentence.
-    let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name)).or(stages.halted.clone());
+    let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name));
     let halted = halted.or_else(|| stages.blocked.as_ref().map(|wait| report::describe_wait(wait, Waiter::Release)));
     let halted = halted.map(|reason| format!("; {reason}")).unwrap_or_default();
     Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), listed(names))))

@@ -59,16 +59,6 @@ pub fn warn_of_groups(groups: &[ServiceGroup]) {
     }
 }
 
-/// Names the machines on which `--now` takes longer.
-pub fn warn_of_unhurried(machines: &[String]) {
-    if !machines.is_empty() {
-        let machines = printable(&listed(machines));
-        warn!(
-            "{machines}: too old to shorten a port drain for --now, so that may take 30 s; upgrade to Grapevine 0.7.0"
-        );
-    }
-}
-
 fn describe_obstacle(wait: &Wait) -> String {
     describe_wait(wait, Waiter::Order)
 }

@@ -8,7 +8,6 @@ use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::wire::fleet::MachineCounts;
 
-use crate::client::Client;
 use crate::client::routes::RolloutQuery;
 use crate::deployed::Deployed;
 use crate::error::ClientError;
@@ -35,13 +34,13 @@ impl Listing {
     }
 }
 
-impl Wait<'_> {
+impl Wait {
     /// Returns the files that `file` can mean. It is an ID, a name or `OWNER/NAME`.
     ///
     /// # Errors
     /// Fails unless exactly one owner has such files, or if a request fails.
     pub async fn matches(&self, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
-        self.retry(|| lookup::matches(self.client, file)).await
+        lookup::matches(&self.client, file).await
     }
 
     /// Fetches the only one of the `matches` of `file`. Without a `version`, the subject includes the rollout on top of the
@@ -57,10 +56,7 @@ impl Wait<'_> {
     ) -> Result<Subject, ClientError> {
         let mut delivery = self.look_up(file, matches, version).await?;
         if version.is_none() {
-            let stages = self.retry(|| self.client.stages(&delivery.id)).await?;
-            if let Some(note) = stages.as_ref().and_then(crate::rollout::old_server) {
-                tracing::warn!("{note}");
-            }
+            let stages = self.client.stages(&delivery.id).await?;
             let is_just_promoted =
                 |it: &StagesOut| it.state == StagesState::Promoted && it.base_version == delivery.version;
             delivery.stages =
@@ -73,7 +69,7 @@ impl Wait<'_> {
 
     /// Returns the facts about a file that machines deploy. They only add to a result, so a failed request is no error.
     pub async fn facts(&self, subject: &Subject) -> Option<FleetFacts> {
-        let release = self.client.release(&subject.delivery.id).await.ok()??;
+        let release = self.client.once().release(&subject.delivery.id).await.ok()??;
         Some(release.facts).filter(|facts| facts.total() > 0)
     }
 
@@ -84,7 +80,7 @@ impl Wait<'_> {
         version: Option<u64>,
     ) -> Result<DeliveryOut, ClientError> {
         let query = RolloutQuery { version, wait: None, accept_legacy: self.terms.accept_legacy };
-        self.retry(|| lookup::delivery(self.client, file, matches, query)).await
+        lookup::delivery(&self.client, file, matches, query).await
     }
 
     /// Waits until every latest version is complete and no rollout is open, including those that begin meanwhile.
@@ -129,10 +125,13 @@ impl Wait<'_> {
     }
 
     async fn list(&self) -> Result<Listing, ClientError> {
-        let mut deliveries = self.retry(|| latest_deliveries(self.client, self.terms.accept_legacy)).await?;
+        let mut deliveries = self.client.deliveries(None).await?;
+        if self.terms.accept_legacy {
+            deliveries = deliveries.into_iter().map(DeliveryOut::without_legacy).collect();
+        }
         deliveries.sort_by_key(|delivery| (delivery.complete, delivery.counts.failed == 0));
-        let machines = self.retry(|| self.client.roster()).await?.iter().map(|machine| machine.state).collect();
-        let deployed = self.retry(|| Deployed::fetch(self.client)).await?;
+        let machines = self.client.roster().await?.iter().map(|machine| machine.state).collect();
+        let deployed = Deployed::fetch(&self.client).await?;
         let describe = |delivery: DeliveryOut| {
             let is_stale = deployed.has_newer(&delivery);
             let mut subject = Subject::from(deployed.delivery(delivery));
@@ -141,21 +140,4 @@ impl Wait<'_> {
         };
         Ok(Listing { files: deliveries.into_iter().map(describe).collect(), machines, deployed })
     }
-}
-
-async fn latest_deliveries(client: &Client, accept_legacy: bool) -> Result<Vec<DeliveryOut>, ClientError> {
-    let mut deliveries = Vec::new();
-    for listed in client.deliveries(None).await? {
-        if !accept_legacy || listed.counts.legacy == 0 {
-            deliveries.push(listed);
-            continue;
-        }
-        // The listing does not probe legacy machines.
-        match client.delivery(&listed.id, RolloutQuery { accept_legacy, ..RolloutQuery::default() }).await {
-            Ok(probed) => deliveries.push(DeliveryOut { machines: Vec::new(), ..probed }),
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(deliveries)
 }

@@ -1,36 +1,20 @@
-//! `grapevine trace`: fetches and prints a file's propagation trace.
+//! `grapevine trace`: fetches a file's propagation trace.
 
 use std::future::ready;
-use std::io::Write;
 use std::pin::pin;
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
-use grapevine_net::tls::Trust;
-use shared::format::printable;
-use shared::ids::UserId;
+use reqwest::StatusCode;
 
 use crate::client::Client;
-use crate::endpoint::Endpoint;
 use crate::error::ClientError;
-use crate::request::RequestError;
 
-/// Prints the propagation trace of a file's latest version.
+/// Returns the propagation trace of a file's latest version, as untrusted text.
 ///
-/// `file` is a file ID or name; if several files share the name, the newest is used. `user` is sent as `X-User-Id`. TLS
-/// URLs require `trust`.
-///
-/// # Errors
-/// Fails if a request fails or the file does not exist.
-pub async fn run(
-    endpoint: &Endpoint,
-    trust: Option<&Trust>,
-    file: &str,
-    user: Option<&UserId>,
-    out: &mut impl Write,
-) -> Result<(), RequestError> {
-    let mut client = Client::new(endpoint, trust, user)?;
+/// `file` is a file ID or name; if several files share the name, the newest is used.
+pub async fn fetch(mut client: Client, file: &str) -> Result<String, ClientError> {
     let id = match (find(&client, file).await, file.parse()) {
         (Err(error), Ok(QualifiedName { owner, name })) if client.lacks_user(&error).await => {
             client = client.acting_for(Some(owner));
@@ -40,11 +24,11 @@ pub async fn run(
     };
 
     match client.trace(&id).await {
-        Ok(trace) => Ok(trace.lines().try_for_each(|line| writeln!(out, "{}", printable(line)))?),
         Err(error) if error.is_not_found() => {
-            Err(RequestError::Refused(format!("Not found (no visible file has the name or ID {file:?})")))
+            let message = format!("Not found (no visible file has the name or ID {file:?})");
+            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, kind: error.kind().map(str::to_owned), message })
         }
-        Err(error) => Err(error.into()),
+        trace => trace,
     }
 }
 

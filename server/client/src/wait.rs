@@ -11,9 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
-use grapevine_base::error_chain::explain;
 use grapevine_base::hint::Hint;
-use grapevine_base::log_throttle::LogThrottle;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::facts::Changing;
 use grapevine_control::wire::publication::PublishOut;
@@ -21,17 +19,17 @@ use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_control::wire::wait::Waiter;
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use tracing::{debug, warn};
 
 use crate::client::Client;
 use crate::client::policies::Polled;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
-use crate::rollout;
 use crate::wait::board::{Board, Frame};
 use crate::wait::notices::{Absentees, Stoppages};
 use crate::wait::verdict::{Terms, Verdict};
+use crate::{progress, rollout};
 
 /// Longest single poll, below the usual one-minute read timeout of proxies.
 const MAX_POLL: Duration = Duration::from_secs(30);
@@ -41,7 +39,8 @@ const PROGRESS_POLL: Duration = Duration::from_millis(500);
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a rollout must run without a trial before a pipe hears of that. It does so briefly before every stage.
 const LULL: Duration = Duration::from_secs(2);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Shortest time between requests for a delivery.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortest time between requests for a rollout. It matters only if the server does not hold them.
 const STAGES_INTERVAL: Duration = Duration::from_millis(250);
 /// How long failures must persist before they end a wait. Machines retry twice in this time.
@@ -49,10 +48,10 @@ const FAILURE_GRACE: Duration = Duration::from_secs(4);
 
 /// A time limit shared by several requests. Without a limit, each request is sent once.
 #[derive(Debug)]
-pub struct Wait<'a> {
-    pub(crate) client: &'a Client,
+pub struct Wait {
+    /// It retries until the wait is over.
+    pub(crate) client: Client,
     pub(crate) terms: Terms,
-    started: Instant,
     absentees: Absentees,
     board: Board,
 }
@@ -96,9 +95,10 @@ impl Subject {
     }
 }
 
-impl<'a> Wait<'a> {
-    pub fn start(client: &'a Client, terms: Terms) -> Self {
-        Self { client, terms, started: Instant::now(), absentees: Absentees::default(), board: Board::visible() }
+impl Wait {
+    pub fn start(client: &Client, terms: Terms) -> Self {
+        let client = client.waiting_for(terms.limit.unwrap_or_default());
+        Self { client, terms, absentees: Absentees::default(), board: Board::visible() }
     }
 
     /// # Errors
@@ -118,7 +118,7 @@ impl<'a> Wait<'a> {
     ) -> Result<Subject, ClientError> {
         let mut subject = Subject::published(file, stages.clone());
         if !changed && stages.is_none() {
-            let ended = self.retry(|| self.client.stages(&file.id)).await?;
+            let ended = self.client.stages(&file.id).await?;
             subject.withdrawn = ended.filter(|it| it.state == StagesState::Superseded && !has_reverted(it));
         }
         Ok(subject)
@@ -194,7 +194,7 @@ impl<'a> Wait<'a> {
     /// See [`Self::follow`].
     pub async fn follow_companion(&self, PublishOut { file, stages, .. }: &PublishOut) -> Result<Subject, ClientError> {
         let client = self.client.acting_for(file.owner_id.parse().ok());
-        let wait = Wait { started: self.started, ..Wait::start(&client, self.terms) };
+        let wait = Self { client, ..Self::start(&self.client, self.terms) };
         let mut subject = Subject::published(file, stages.clone());
         wait.follow(&mut subject).await?;
         Ok(subject)
@@ -211,7 +211,7 @@ impl<'a> Wait<'a> {
         let query = RolloutQuery { version: Some(version), ..RolloutQuery::default() };
         // The wait itself deals with an unavailable server.
         if !self.is_over()
-            && let Ok(delivery) = self.client.delivery(&delivery.id, query).await
+            && let Ok(delivery) = self.client.once().delivery(&delivery.id, query).await
             && self.terms.quorum().needs_offline(&delivery.counts)
         {
             self.absentees.report(&delivery);
@@ -232,15 +232,14 @@ impl<'a> Wait<'a> {
         {
             sleep_until(earliest).await;
             let began = Instant::now();
-            let polled =
-                self.retry(|| self.client.poll_stages(id, known.as_ref(), self.remaining().min(limit))).await?;
+            let polled = self.client.poll_stages(id, known.as_ref(), limit).await?;
             let is_first_tag = known.is_none() && matches!(polled, Polled::Changed(_, Some(_)));
             earliest = if is_first_tag { began } else { began + STAGES_INTERVAL };
             match polled {
                 Polled::Unchanged => {}
                 Polled::Missing => return Err(ClientError::Deleted(name.to_owned())),
                 Polled::Changed(latest, tag) => {
-                    *stages = self.retry(|| self.interpret(id, stages, &latest)).await?;
+                    *stages = self.interpret(id, stages, &latest).await?;
                     known = tag;
                 }
             }
@@ -270,8 +269,8 @@ impl<'a> Wait<'a> {
     /// Fetches every machine's progress with the candidate, and the failures of the version below it.
     async fn fetch_candidate(&self, subject: &mut Subject) -> Result<(), ClientError> {
         let DeliveryOut { id, stages: Some(stages), .. } = &subject.delivery else { return Ok(()) };
-        let fetch =
-            |version| self.client.delivery(id, RolloutQuery { version: Some(version), ..RolloutQuery::default() });
+        let client = self.client.once();
+        let fetch = |version| client.delivery(id, RolloutQuery { version: Some(version), ..RolloutQuery::default() });
         if stages.state != StagesState::Superseded {
             subject.down = fetch(stages.base_version).await?.machines;
             let runs_candidate = |it: &DeliveryMachine| stages.is_open() && it.current_version == Some(stages.version);
@@ -289,7 +288,7 @@ impl<'a> Wait<'a> {
     ) -> Result<(), ClientError> {
         let is_watched = self.terms.has_published || board.is_in_place();
         if *is_stale {
-            *delivery = self.retry(|| self.poll(delivery, is_watched)).await?;
+            *delivery = self.poll(delivery, is_watched).await?;
             *is_stale = false;
             if !delivery.superseded
                 && let Some(shortfall) = self.terms.shortfall(&delivery.counts)
@@ -308,8 +307,8 @@ impl<'a> Wait<'a> {
             let counts = &delivery.counts;
             debug!("waiting for {:?} v{}: {counts}", delivery.filename, delivery.version);
             let blocked = delivery.machines.iter().filter_map(|it| it.wait.as_ref()).filter(|it| it.is_blocked()).max();
-            let stoppages = stoppages.look(self.client, delivery).await;
-            board.suspend(|| {
+            let stoppages = stoppages.look(&self.client.once(), delivery).await;
+            progress::suspend(|| {
                 if self.terms.quorum().needs_offline(counts) {
                     self.absentees.report(delivery);
                 }
@@ -335,14 +334,14 @@ impl<'a> Wait<'a> {
             }
             // A server that is shutting down ends polls early.
             sleep_until(earliest).await;
-            earliest = Instant::now() + RETRY_INTERVAL.min(self.remaining());
-            *delivery = self.retry(|| self.poll(delivery, is_watched)).await?;
+            earliest = Instant::now() + POLL_INTERVAL.min(self.remaining());
+            *delivery = self.poll(delivery, is_watched).await?;
         }
         Ok(())
     }
 
     async fn poll(&self, last: &DeliveryOut, is_watched: bool) -> Result<DeliveryOut, ClientError> {
-        let wait = Some(self.remaining().min(if is_watched { PROGRESS_POLL } else { MAX_POLL }));
+        let wait = Some(if is_watched { PROGRESS_POLL } else { MAX_POLL });
         let query = RolloutQuery { version: Some(last.version), wait, accept_legacy: self.terms.accept_legacy };
         let missing = match self.client.delivery(&last.id, query).await {
             Err(error) if error.is_not_found() => error,
@@ -357,31 +356,12 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Repeats `request` after transient errors until the wait is over.
-    pub(crate) async fn retry<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
-    where
-        F: Future<Output = Result<T, ClientError>>,
-    {
-        let mut outage = LogThrottle::default();
-        loop {
-            match request().await {
-                Err(error) if error.is_transient() && !self.is_over() => {
-                    if let Some(text) = outage.failed(&explain(&error), Instant::now()) {
-                        self.board.suspend(|| warn!("retrying: {text}"));
-                    }
-                    sleep(RETRY_INTERVAL.min(self.remaining())).await;
-                }
-                result => return result,
-            }
-        }
-    }
-
     pub(crate) fn is_over(&self) -> bool {
         self.remaining().is_zero()
     }
 
     fn remaining(&self) -> Duration {
-        self.terms.limit.unwrap_or_default().saturating_sub(self.started.elapsed())
+        self.client.remaining()
     }
 }
 

@@ -3,28 +3,21 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use axum::http::StatusCode;
-use axum::http::header::{AUTHORIZATION, LOCATION};
 use futures_util::{SinkExt, StreamExt};
+use grapevine_base::error_chain::explain;
 use grapevine_base::log_throttle::LogThrottle;
-use grapevine_net::tls::{Stream, Trust};
 use shared::backoff::Backoff;
 use shared::format::printable;
 use shared::rng::Rng;
 use shared::wire::release_event::ReleaseFrame;
 use shared::wire::stream::{FLEET_VERSION, HEARTBEAT_TIMEOUT, StreamFrame, StreamPosition, VERSION};
 use tokio::time::{Instant, timeout};
-use tokio_tungstenite::client_async;
-use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
-use tokio_tungstenite::tungstenite::error::ProtocolError;
-use tokio_tungstenite::tungstenite::{self, Message};
+use tokio_tungstenite::tungstenite::Message;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::client::Client;
-use crate::endpoint::{CONNECT_TIMEOUT, Endpoint};
-use crate::error::ClientError;
-use crate::proxy::Route;
+use crate::client::stream::Socket;
 use crate::terminal;
 use crate::watch::text::TextPrinter;
 
@@ -51,22 +44,21 @@ pub enum WatchError {
 /// How to print events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// One sentence per event, with machines and rollouts if the server has them.
+    /// One sentence per event, with machines and rollouts.
     Text,
-    /// JSON lines in stream format 8, which has only the event kinds of release 0.1.0.
+    /// JSON lines in stream format 8, which has no events about machines.
     Json,
-    /// JSON lines in stream format 9, or in format 8 if the server is too old.
+    /// JSON lines in stream format 9.
     FleetJson,
 }
 
 /// Prints events until `token` is cancelled. If the connection drops, reconnects and resumes after the last event
-/// received. TLS URLs require `trust`.
+/// received.
 ///
 /// # Errors
 /// Fails if the first connection attempt fails or `out` cannot be written.
 pub async fn follow(
-    endpoint: &Endpoint,
-    trust: Option<Trust>,
+    client: &Client,
     style: Style,
     out: &mut impl Write,
     token: &CancellationToken,
@@ -76,20 +68,19 @@ pub async fn follow(
     let mut failures = 0;
     let mut has_connected = false;
     let mut position = None;
-    let mut printer =
-        (style == Style::Text).then(|| TextPrinter::new(Client::new(endpoint, trust.as_ref(), None).ok()));
+    let mut printer = (style == Style::Text).then(|| TextPrinter::new(client.clone()));
     while !token.is_cancelled() {
-        let reason = match connect(endpoint, trust.as_ref(), position, style, token).await {
+        let reason = match token.run_until_cancelled(connect(client, position, style)).await {
             Some(Ok(mut socket)) => {
                 if let Some(text) = outage.over(Instant::now()) {
-                    info!("reconnected to {}, {text}", endpoint.place);
+                    info!("reconnected to {}, {text}", client.place());
                 }
                 failures = 0;
                 has_connected = true;
                 printable(&print_frames(&mut socket, &mut position, printer.as_mut(), out, token).await?)
             }
             Some(Err(reason)) if !has_connected => {
-                return Err(WatchError::NoServer { place: endpoint.place.to_string(), reason });
+                return Err(WatchError::NoServer { place: client.place().to_string(), reason });
             }
             Some(Err(reason)) => reason,
             None => return Ok(()),
@@ -100,7 +91,7 @@ pub async fn follow(
         let pause = RECONNECT.delay(failures, &mut rng);
         failures = failures.saturating_add(1);
         if let Some(text) = outage.failed(&reason, Instant::now()) {
-            warn!("disconnected from {}, retrying: {text}", endpoint.place);
+            warn!("disconnected from {}, retrying: {text}", client.place());
         }
         tokio::select! {
             () = token.cancelled() => {}
@@ -110,65 +101,19 @@ pub async fn follow(
     Ok(())
 }
 
-type Socket = tokio_tungstenite::WebSocketStream<Stream>;
-
-/// Opens the event stream with a timeout. Returns `None` if `token` is cancelled.
-async fn connect(
-    endpoint: &Endpoint,
-    trust: Option<&Trust>,
-    position: Option<StreamPosition>,
-    style: Style,
-    token: &CancellationToken,
-) -> Option<Result<Socket, String>> {
-    let opening = async {
-        let fleet = format!("format={FLEET_VERSION}");
-        let wishes = match style {
-            Style::Text => vec![format!("{fleet}&releases=true"), fleet],
-            Style::FleetJson => vec![fleet],
-            Style::Json => Vec::new(),
-        };
-        for parameters in wishes {
-            match open(endpoint, trust, position, Some(parameters)).await {
-                // Release 0.3.0 rejects the `releases` parameter, and 0.1.0 also `format`.
-                Err(tungstenite::Error::Http(response)) if response.status() == StatusCode::UNPROCESSABLE_ENTITY => {}
-                opened => return opened,
-            }
-        }
-        open(endpoint, trust, position, None).await
-    };
-    let first_attempt = if matches!(endpoint.route, Route::Fallback { .. }) { CONNECT_TIMEOUT } else { Duration::ZERO };
-    Some(match token.run_until_cancelled(timeout(first_attempt + HEARTBEAT_TIMEOUT, opening)).await? {
-        Ok(opened) => opened.map_err(|error| handshake_message(&error, endpoint)),
-        Err(_elapsed) => Err(timeout_message()),
-    })
-}
-
-async fn open(
-    endpoint: &Endpoint,
-    trust: Option<&Trust>,
-    position: Option<StreamPosition>,
-    parameters: Option<String>,
-) -> Result<Socket, tungstenite::Error> {
-    let stream = endpoint.connect(trust).await?;
+/// Opens the event stream after `position`. Fails with a reason that is safe to print.
+async fn connect(client: &Client, position: Option<StreamPosition>, style: Style) -> Result<Socket, String> {
     let position = position.map(|position| format!("began_ms={}&after={}", position.began_ms, position.seq));
-    let query: Vec<_> = position.into_iter().chain(parameters).collect();
-    // Always use `ws://`: any TLS handshake has already happened.
-    let url = format!("ws://{}{}/ws?{}", endpoint.authority, endpoint.base, query.join("&"));
-    let mut request = url.trim_end_matches('?').into_client_request()?;
-    request.headers_mut().extend(endpoint.authorization().map(|value| (AUTHORIZATION, value)));
-    Ok(client_async(request, stream).await?.0)
-}
-
-fn handshake_message(error: &tungstenite::Error, endpoint: &Endpoint) -> String {
-    if !endpoint.encrypted && matches!(error, tungstenite::Error::Protocol(ProtocolError::HttparseError(_))) {
-        return ClientError::not_http(&endpoint.place).to_string();
+    let format = match style {
+        Style::Text => Some(format!("format={FLEET_VERSION}&releases=true")),
+        Style::FleetJson => Some(format!("format={FLEET_VERSION}")),
+        Style::Json => None,
+    };
+    let query: Vec<_> = position.into_iter().chain(format).collect();
+    match timeout(HEARTBEAT_TIMEOUT, client.event_stream(&query.join("&"))).await {
+        Ok(opened) => opened.map_err(|error| explain(&error)),
+        Err(_elapsed) => Err(timeout_message()),
     }
-    let tungstenite::Error::Http(response) = error else { return printable(&error.to_string()) };
-    if response.status() == StatusCode::UNAUTHORIZED {
-        return "the server requires a valid API token; set GRAPEVINE_TOKEN".to_owned();
-    }
-    let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-    ClientError::from_response(response.status(), location, response.body().as_deref().unwrap_or_default()).to_string()
 }
 
 /// Explains why a frame cannot be decoded, by its format version if it has an unsupported one.

@@ -117,7 +117,7 @@ pub struct Init {
     /// Name of the new cluster.
     #[arg(default_value_t, env = "GRAPEVINE_CLUSTER_NAME")]
     pub name: ClusterName,
-    /// Accept unsigned updates, as servers and bridges of release 0.1.0 need. Any member can then change any file.
+    /// Accept unsigned updates. Any member can then change any file.
     #[arg(long, env = "GRAPEVINE_CLUSTER_ALLOW_UNSIGNED")]
     pub allow_unsigned: bool,
     #[command(flatten)]
@@ -127,7 +127,7 @@ pub struct Init {
 /// Arguments of `grapevine cluster require-signatures`.
 #[derive(Debug, Clone, Args)]
 pub struct RequireSignatures {
-    /// Continue even if some machines are too old or their version is unknown.
+    /// Has no effect, because the command needs no confirmation.
     #[arg(long, env = "GRAPEVINE_CLUSTER_FORCE")]
     pub force: bool,
     #[command(flatten)]

@@ -39,7 +39,7 @@ pub struct WaitFlags {
     /// Succeed as soon as this many of the expected machines are done, such as 95% or 3.
     #[arg(long, value_name = "SHARE", env = "GRAPEVINE_MIN", help_heading = WAITING)]
     pub min: Option<Quorum>,
-    /// Count a machine that is too old to report as done once it has the content.
+    /// Do not wait for legacy machines, whose peers are too old to report.
     #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY", help_heading = WAITING)]
     pub accept_legacy: bool,
 }

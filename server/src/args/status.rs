@@ -32,8 +32,7 @@ pub struct Status {
     /// Version of FILE to check. Defaults to the latest.
     #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_STATUS_VERSION")]
     pub version: Option<Version>,
-    /// Count a machine that is too old to report as done once it has the content. Its export and hook results stay
-    /// unknown.
+    /// Do not wait for legacy machines, whose peers are too old to report.
     #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY")]
     pub accept_legacy: bool,
     /// Print JSON: the rollout of FILE, the service, or an array with the counts of every file.

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use grapevine_base::hint::quote;
 use grapevine_base::identity::KeyError;
-use grapevine_storage::sqlite::DbError;
+use grapevine_sqlite::DbError;
 use shared::format::{counted, printable};
 use shared::ids::PeerId;
 

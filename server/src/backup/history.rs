@@ -1,6 +1,6 @@
 //! Detects a catalogue that was lost or rolled back, whose backup must not replace a good one.
 
-use grapevine_storage::sqlite::DbError;
+use grapevine_sqlite::DbError;
 use rusqlite::{Connection, OptionalExtension as _};
 use shared::ids::Version;
 use shared::wire::backup::History;

@@ -7,8 +7,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::private_file;
+use grapevine_blob::listing::hashes_in;
 use grapevine_blob::{Blob, directory};
-use grapevine_storage::blobs::hashes_in;
 use grapevine_tree::sparse;
 use shared::wire::backup::Checksum;
 use tracing::debug;

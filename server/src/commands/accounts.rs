@@ -8,7 +8,7 @@ use grapevine_base::hint::quote;
 use grapevine_base::identity::IDENTITY_FILE;
 use grapevine_storage::accounts::scope::Scope;
 use grapevine_storage::accounts::{
-    AccountRegistry, AccountsError, add_user, change_role, create_scoped_token, remove_user, revoke_token, token_id,
+    AccountRegistry, AccountsError, add_user, change_role, create_token, remove_user, revoke_token, token_id,
 };
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::format::printable;
@@ -66,7 +66,7 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
     match command {
         Token::Create(flags) => {
             let token =
-                create_scoped_token(&at, &flags.name, flags.read_only, flags.expires, flags.scope).map_err(classify)?;
+                create_token(&at, &flags.name, flags.read_only, flags.expires, flags.scope).map_err(classify)?;
             writeln!(out, "{token}")?;
         }
         Token::Revoke(flags) => {

@@ -8,16 +8,18 @@ use grapevine_client::error::ClientError;
 use grapevine_client::wait::Wait;
 use grapevine_client::wait::verdict::Terms;
 use grapevine_client::watch::Style;
-use grapevine_client::{facts, machines, republish, trace, watch};
+use grapevine_client::{facts, machines, trace, watch};
 use grapevine_control::wire::turn::HoldIn;
+use shared::format::printable;
 
+use crate::args::ServerFlags;
 use crate::args::machines::{MachineAction, MachineName, Machines};
 use crate::args::republish::Republish;
 use crate::args::status::Status;
 use crate::args::trace::Trace;
 use crate::args::watch::Watch;
 use crate::commands::connection::{classify_order, client, follow, remark};
-use crate::commands::{BadInput, load_trust_roots, operate};
+use crate::commands::{BadInput, operate};
 use crate::output::Output;
 
 pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
@@ -111,21 +113,21 @@ pub(super) async fn run_watch(flags: Watch) -> anyhow::Result<()> {
         (true, false) => Style::Json,
         (true, true) => Style::FleetJson,
     };
-    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
-    let endpoint = flags.url.with(flags.calling.token);
-    Ok(watch::follow(&endpoint, trust, style, &mut Output::default(), tasks.token()).await?)
+    let client = client(ServerFlags { url: flags.url, user: None, client: flags.calling })?;
+    Ok(watch::follow(&client, style, &mut Output::default(), tasks.token()).await?)
 }
 
 pub(super) async fn run_republish(flags: Republish) -> anyhow::Result<()> {
-    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
-    let endpoint = flags.url.with(flags.calling.token);
-    Ok(republish::run(&endpoint, trust.as_ref(), flags.since, &mut Output::default()).await?)
+    let client = client(ServerFlags { url: flags.url, user: None, client: flags.calling })?;
+    let versions = client.republish(flags.since).await?.versions;
+    Ok(writeln!(Output::default(), "{versions} versions queued for republishing")?)
 }
 
 pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
-    let trust = load_trust_roots(flags.url.encrypted, &flags.calling.authorities)?;
-    let endpoint = flags.url.with(flags.calling.token);
-    Ok(trace::run(&endpoint, trust.as_ref(), &flags.file, flags.user.as_ref(), &mut Output::default()).await?)
+    let client = client(ServerFlags { url: flags.url, user: flags.user, client: flags.calling })?;
+    let trace = trace::fetch(client, &flags.file).await?;
+    let mut out = Output::default();
+    Ok(trace.lines().try_for_each(|line| writeln!(out, "{}", printable(line)))?)
 }
 
 /// Marks an unknown or ambiguous name as a usage error.

@@ -103,7 +103,7 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
     let labels = Labels::union(&flags.label).map_err(bad_flag)?;
     let address = flags.address.clone().map_or_else(guess_own_address, Ok)?;
     let terms = Terms { role: flags.role, uses: flags.uses, validity: flags.expires, ephemeral: flags.ephemeral };
-    let invited = admin::create_invitation(&flags.directory.data_dir, &address, terms, &labels);
+    let invited = admin::invite(&flags.directory.data_dir, &address, terms, &labels);
     let invitation = EncodedInvitation(invited.map_err(BadInput::from)?).to_string();
     writeln!(Output::default(), "grapevine cluster join {invitation}")?;
     let is_listening = address.addr().is_none_or(|addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT).is_ok());

@@ -18,9 +18,12 @@ use crate::args::ServerFlags;
 use crate::args::names::NameFlags;
 use crate::commands::{BadInput, load_trust_roots};
 
-pub(super) fn client(flags: ServerFlags) -> anyhow::Result<Client> {
-    let trust = load_trust_roots(flags.url.encrypted, &flags.client.authorities)?;
-    Ok(Client::new(&flags.url.with(flags.client.token), trust.as_ref(), flags.user.as_ref())?)
+pub(super) fn client(ServerFlags { url, user, client }: ServerFlags) -> anyhow::Result<Client> {
+    if url.has_password() && client.token.is_some() {
+        return Err(BadInput::PasswordAndToken.into());
+    }
+    let trust = load_trust_roots(url.encrypted, &client.authorities)?;
+    Ok(Client::new(&url.with(client.token, client.proxy), trust.as_ref(), user.as_ref())?)
 }
 
 /// Completes on SIGINT or SIGTERM, which kill the process as usual until this is first polled.
@@ -32,7 +35,7 @@ pub(super) async fn stop_signal() {
 }
 
 /// Waits, and shows a rollout's progress on standard error. A signal during a rollout says that the rollout continues.
-pub(super) async fn follow(wait: &Wait<'_>, subject: &mut Subject) -> anyhow::Result<()> {
+pub(super) async fn follow(wait: &Wait, subject: &mut Subject) -> anyhow::Result<()> {
     let is_staged = subject.delivery.stages.is_some();
     let abort = Hint::for_name("rollout abort", &subject.delivery.owner_id, &subject.delivery.filename);
     tokio::select! {
@@ -52,7 +55,7 @@ pub(super) fn remark(lines: impl IntoIterator<Item = String>) {
 }
 
 pub(super) fn session(flags: &NameFlags) -> anyhow::Result<Session> {
-    Ok(Session { client: client(flags.server.clone())?, retry_for: flags.retry_for })
+    Ok(Session { client: client(flags.server.clone())?.retrying_for(flags.retry_for) })
 }
 
 pub(super) async fn address(flags: &NameFlags, name: Name, access: Access) -> anyhow::Result<(Session, Name)> {

@@ -67,7 +67,7 @@ pub(super) fn lock(dir: &Path) -> anyhow::Result<DataDirLock> {
 /// An exclusive lock on a data directory, released on drop or process exit.
 #[derive(Debug)]
 pub(super) struct DataDirLock {
-    /// The locked `lock` file. Older Grapevine releases check only this lock, not the one on the directory.
+    /// The locked `lock` file.
     _file: File,
     /// A lock on the directory itself, which holds even if the lock file is deleted and recreated.
     _dir: File,

@@ -24,9 +24,9 @@ use grapevine_deploy::deploy::target::{HealthCheck, Service, Target, UrlOptions}
 use grapevine_deploy::deploy::{Deployer, Deployment, Options, Program};
 use grapevine_deploy::hook::executable;
 use grapevine_p2p::peer::listener::bind;
-use grapevine_p2p::supervisor::Supervisor;
-use grapevine_p2p::supervisor::workload::Workload;
 use grapevine_storage::store::Store;
+use grapevine_supervisor::supervisor::Supervisor;
+use grapevine_supervisor::supervisor::workload::Workload;
 use parking_lot::Mutex;
 use shared::wire::deployment::Attributes;
 use shared::wire::fleet::RolloutCounts;

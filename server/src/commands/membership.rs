@@ -82,7 +82,7 @@ pub(super) async fn enrol(
     let mut jitter = Rng::from_seed(getrandom::u64().unwrap_or_default());
     let mut failures = 0;
     loop {
-        let error = match pki::join_as(dir, invitation, name).await {
+        let error = match pki::join(dir, invitation, name).await {
             Ok(admission) => return Ok(admission),
             Err(error) => error,
         };

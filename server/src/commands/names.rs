@@ -21,7 +21,6 @@ use grapevine_control::wire::releases::DryRunReport;
 use grapevine_tree::pack::ScanOptions;
 use shared::format::printable;
 use shared::wire::labels::Labels;
-use shared::wire::rest::FileOut;
 use tracing::warn;
 
 use crate::args::names::{Diff, History, List, Promote, Pull, Remove, WaitFlags};
@@ -67,9 +66,6 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
     let published =
         if others.is_empty() { session.publish(request).await } else { session.publish_set(request, others).await };
     let published = published.map_err(classify)?;
-    if flags.now {
-        warn_of_unhurried(&session, &published.file).await;
-    }
     report_pushed(&session, published, &waiting, common.json).await
 }
 
@@ -118,13 +114,6 @@ pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Resul
     Ok(if common.json { print::json(&diff, &mut out) } else { print_diff(&name, &diff, as_patch, &mut out) }?)
 }
 
-/// The change has been ordered, so a failed request only costs the warning.
-pub(super) async fn warn_of_unhurried(session: &Session, file: &FileOut) {
-    if let Ok(Some(release)) = session.release(file).await {
-        services::warn_of_unhurried(&release.unhurried);
-    }
-}
-
 /// Links to the dashboard, and reports a version or the rollout that has begun instead.
 async fn report_pushed(
     session: &Session,
@@ -140,7 +129,7 @@ async fn report_pushed(
         }
     }
     if let Some(stages) = &published.stages {
-        for note in rollout::unstaged(stages).as_deref().into_iter().chain(rollout::old_server(stages)) {
+        if let Some(note) = rollout::unstaged(stages) {
             warn!("{note}");
         }
         if stages.is_open() && waiting.wait.is_none() && !json {
@@ -214,7 +203,7 @@ pub(super) async fn report(
 
 /// Waits for the other members of a set, which further machines may deploy, and collects their `deliveries`.
 async fn follow_companions(
-    wait: &Wait<'_>,
+    wait: &Wait,
     others: &mut [PublishOut],
     deliveries: &mut Vec<DeliveryOut>,
 ) -> anyhow::Result<()> {
@@ -235,7 +224,7 @@ async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {
         return;
     }
     let rollback = Hint::rollback(owner_id, filename, *version);
-    let prevention = match session.client.policy(id).await {
+    let prevention = match session.client.once().policy(id).await {
         // Machines that are still pending wait for turns, so the name's service has a policy.
         Ok(None) if counts.pending == 0 => {
             let policy = Hint::for_name("policy", owner_id, filename).options("--stages 1");

@@ -10,14 +10,13 @@ use grapevine_client::wait::verdict::{Terms, Verdict};
 use grapevine_client::{facts, services};
 use grapevine_control::wire::service_status::ServiceStatus;
 use shared::format::printable;
-use tracing::warn;
 
 use crate::args::machines::DrainFlags;
 use crate::args::restart::Restart;
 use crate::commands::connection::{classify_order, client, remark};
 use crate::output::Output;
 
-pub(super) async fn status(wait: &Wait<'_>, terms: Terms, service: ServiceStatus, json: bool) -> anyhow::Result<()> {
+pub(super) async fn status(wait: &Wait, terms: Terms, service: ServiceStatus, json: bool) -> anyhow::Result<()> {
     services::warn_of_groups(&service.groups);
     let service = wait.follow_service(service).await?;
     let printed = print_service(&service, &facts::summary(&service.name, &service.facts).join("\n"), true, json);
@@ -36,17 +35,10 @@ pub(super) async fn restart(flags: Restart) -> anyhow::Result<()> {
     let ordered = client.restart(&name, now).await;
     let service = ordered.map_err(|error| classify_order(error).context(format!("failed to restart {name:?}")))?;
     services::warn_of_groups(&service.groups);
-    match service.unhurried.as_deref() {
-        Some(machines) if now => services::warn_of_unhurried(machines),
-        None if now => {
-            warn!("the server is too old for --now, so the machines restart in turns; upgrade it to Grapevine 0.7.0");
-        }
-        Some(_) | None => {}
-    }
 
     if limit.is_none() {
         let status = Hint::client("status --service").operand(&name).options("--wait");
-        let pace = if now && service.unhurried.is_some() { "at once" } else { "in turns" };
+        let pace = if now { "at once" } else { "in turns" };
         let line = printable(&format!("{name}: restarting {pace}; follow it with {status}"));
         return Ok(print_service(&service, &line, false, json)?);
     }

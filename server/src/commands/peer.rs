@@ -98,7 +98,7 @@ pub(super) async fn run(
         observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
     }
     let has_contacts = !config.contacts.is_empty();
-    let peer = peer::spawn_reporting(listener, config, status, observers, &tasks).await?;
+    let peer = peer::spawn(listener, config, status, observers, &[], &tasks).await?;
     service::report_started();
     let report_readiness = async {
         let is_monitored = hub.is_some();

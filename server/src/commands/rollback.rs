@@ -9,7 +9,7 @@ use grapevine_control::wire::rollback::RollbackAction;
 
 use crate::args::names::{Rollback, WaitFlags};
 use crate::commands::connection::{address, classify};
-use crate::commands::names::{report, warn_of_unhurried};
+use crate::commands::names::report;
 
 pub(super) async fn run(Rollback { name, to, from, now, yes, waiting, common }: Rollback) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Existing).await?;
@@ -27,10 +27,6 @@ pub(super) async fn run(Rollback { name, to, from, now, yes, waiting, common }: 
     if !common.json {
         // Standard error may be closed.
         drop(writeln!(io::stderr(), "{}", planned.describe()));
-    }
-
-    if now {
-        warn_of_unhurried(&session, &published.file).await;
     }
 
     // The machines are on their way to a later change, which is not this command's.

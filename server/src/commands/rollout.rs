@@ -13,7 +13,6 @@ use tracing::warn;
 
 use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
 use crate::commands::connection::{address, classify};
-use crate::commands::names::warn_of_unhurried;
 use crate::output::Output;
 
 pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
@@ -69,7 +68,6 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
 }
 
 pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
-    let is_now = matches!(command, Rollout::Abort { now: true, .. });
     let (action, RolloutFlags { name, common }) = match command {
         Rollout::Pause(flags) => ("pause", flags),
         Rollout::Resume(flags) => ("resume", flags),
@@ -77,9 +75,6 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
     };
     let (session, name) = address(&common, name, Access::Existing).await?;
     let (owner, stages) = session.control_rollout(&name, action).await.map_err(classify)?;
-    if is_now && let Ok(Some(file)) = session.file(&name).await {
-        warn_of_unhurried(&session, &file).await;
-    }
 
     let mut out = Output::default();
     if common.json {

@@ -24,8 +24,6 @@ use grapevine_lab::concurrency::Lab;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::{Cluster, host_name};
 use grapevine_net::tls::{ServerCertificate, Trust};
-use grapevine_p2p::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
-use grapevine_p2p::{repair, resigning};
 use grapevine_pipeline::bridge::BridgeConfig;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::amqp::inspector::Depths;
@@ -35,6 +33,8 @@ use grapevine_pipeline::services::AnyBroker;
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_supervisor::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
+use grapevine_supervisor::{repair, resigning};
 use shared::wire::condition::Condition;
 use shared::wire::enrolment::Role;
 use tokio::runtime::Handle;
@@ -123,7 +123,7 @@ pub(super) async fn run(
         swarm: supervisor.clone(),
         tasks: tasks.clone(),
     };
-    let router = PREDICTOR.serve(announcer.serve(grapevine_api::monitored_router(state, DASHBOARD, &monitor), &tasks));
+    let router = PREDICTOR.serve(announcer.serve(grapevine_api::router(state, DASHBOARD, &monitor), &tasks));
     demo::prepare(&router, &store, &supervisor).await?;
     log_ready(scheme, bound, &advice);
     listener::start(listener, router, limits, certificate, &tasks);
@@ -363,7 +363,7 @@ async fn start_supervisor(
     }
 
     let name = flags.machine_name.as_deref().or(config.cluster.machine_name()).map_or_else(host_name, str::to_owned);
-    let supervisor = Supervisor::with_fleet(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks);
+    let supervisor = Supervisor::start(config, exporter, hub.clone(), fleet, name, flags.advertise, tasks);
     supervisor.recall(recalled.iter().filter_map(HostPort::addr).collect()).await?;
     supervisor.shared_blobs().zoning().set(flags.zone.clone());
     Ok(supervisor)
@@ -438,7 +438,7 @@ impl<'a> PipelineParts<'a> {
             async move { supervisor.trusted().await }
         };
         let cluster = self.supervisor.cluster().clone();
-        self.tasks.spawn(queue_monitor::run_with_origin(parts, cluster, origin, QueueMonitorConfig::default(), token));
+        self.tasks.spawn(queue_monitor::run(parts, cluster, origin, QueueMonitorConfig::default(), token));
         depths
     }
 

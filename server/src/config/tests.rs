@@ -158,7 +158,7 @@ fn errors_name_the_line() {
     ] {
         let mut config = tempfile::NamedTempFile::new().unwrap();
         config.write_all(text.as_bytes()).unwrap();
-        let message = check(config.path(), |_| None).unwrap_err().to_string();
+        let message = check_tables(config.path(), |_| None).map(drop).unwrap_err().to_string();
         assert!(message.contains(&format!("{} at line {line}", config.path().display())), "{text}: {message}");
     }
 }

@@ -7,11 +7,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use grapevine_blob::directory;
+use grapevine_blob::listing::{DAMAGED_DIR, hashes_in, move_non_directory, set_aside};
 use grapevine_deploy::export;
 use grapevine_fleet::store::{ROSTER_FILE, member_names};
 use grapevine_p2p::peer::state;
-use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, hashes_in, move_non_directory};
-use grapevine_storage::sqlite::quarantine::quarantine;
+use grapevine_sqlite::quarantine::quarantine;
+use grapevine_storage::blobs::BlobStore;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 
 use crate::fsck::{Check, FsckError, files_in, root_cause, verify_blob};
@@ -115,7 +116,7 @@ impl<W: Write> Check<'_, W> {
                     let message = format!("{}: {fault}", path.display());
                     let contents = BlobStore::at(dir.to_owned());
                     let action = format!("moved to {DAMAGED_DIR}; the peer will download it again");
-                    self.repairable(&message, &action, || contents.set_aside(hash, DAMAGED_DIR))?;
+                    self.repairable(&message, &action, || set_aside(contents.dir(), hash, DAMAGED_DIR))?;
                 }
                 Err(error) => self.unreadable(&path, &error)?,
             }

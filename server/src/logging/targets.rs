@@ -1,5 +1,5 @@
-//! Keeps log targets stable when modules move. `RUST_LOG` accepts the module path, that of release 0.2.0, and the
-//! target of release 0.1.0, which JSON logs report.
+//! Keeps log targets stable when modules move. `RUST_LOG` accepts the module path and the stable target, which JSON
+//! logs report.
 
 use std::fmt;
 
@@ -21,6 +21,8 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_base::file_watch", "server::follow"),
     ("grapevine_base::identity", "server::cluster::key"),
     ("grapevine_base::rlimit", "server::open_files"),
+    ("grapevine_blob::listing", "server::contents"),
+    ("grapevine_blob::manifests", "server::contents::manifests"),
     ("grapevine_client", "server"),
     ("grapevine_client::wait", "server::status::wait"),
     ("grapevine_deploy", "server"),
@@ -36,36 +38,29 @@ const STABLE_TARGETS: &[(&str, &str)] = &[
     ("grapevine_p2p", "server"),
     ("grapevine_p2p::peer::listener", "server::peer::door"),
     ("grapevine_p2p::peer::metrics", "server::peer::counts"),
-    ("grapevine_p2p::repair", "server::mender"),
-    ("grapevine_p2p::supervisor", "server::swarm"),
     ("grapevine_p2p::transfer::actor::downloads", "server::transfer::actor::contents"),
     ("grapevine_p2p::transfer::actor::maintenance", "server::transfer::actor::upkeep"),
     ("grapevine_pipeline", "server"),
     ("grapevine_pipeline::broker::amqp::mirror", "server::broker::amqp::copies"),
     ("grapevine_pipeline::outbox_depth", "server::gauge"),
     ("grapevine_pipeline::queue_monitor", "server::lookout"),
+    ("grapevine_sqlite", "server::db"),
+    ("grapevine_sqlite::connections", "server::db::access"),
     ("grapevine_storage", "server"),
     ("grapevine_storage::blobs", "server::contents"),
     ("grapevine_storage::blobs::disk_space", "server::contents::space"),
-    ("grapevine_storage::sqlite", "server::db"),
-    ("grapevine_storage::sqlite::connections", "server::db::access"),
     ("grapevine_storage::store::bad_blobs", "server::store::faults"),
     ("grapevine_storage::store::divergence", "server::store::overtaken"),
     ("grapevine_storage::store::maintenance", "server::store::upkeep"),
     ("grapevine_storage::store::startup", "server::store::opening"),
+    ("grapevine_supervisor", "server"),
+    ("grapevine_supervisor::repair", "server::mender"),
+    ("grapevine_supervisor::supervisor", "server::swarm"),
     ("server::commands", "server::app"),
 ];
 
-/// Maps module paths to those of release 0.2.0, where they differ.
-const FORMER_PATHS: &[(&str, &str)] = &[
-    ("grapevine_client::wait", "grapevine_client::status::wait"),
-    ("grapevine_deploy", "grapevine_p2p"),
-    ("grapevine_deploy::hook", "grapevine_p2p::export::hook"),
-    ("grapevine_deploy::hook::output_tail", "grapevine_p2p::export::stderr_tail"),
-];
-
-fn rename(names: &[(&str, &str)], module: &str) -> String {
-    names
+fn stable_target(module: &str) -> String {
+    STABLE_TARGETS
         .iter()
         .filter_map(|(path, target)| Some((target, module.strip_prefix(path)?)))
         .filter(|(_, rest)| rest.is_empty() || rest.starts_with("::"))
@@ -73,14 +68,11 @@ fn rename(names: &[(&str, &str)], module: &str) -> String {
         .map_or_else(|| module.to_owned(), |(target, rest)| format!("{target}{rest}"))
 }
 
-/// Returns the level of the most specific log directive that matches `module`'s path, former path or stable target.
+/// Returns the level of the most specific log directive that matches `module`'s path or stable target.
 pub(super) fn level(directives: &Targets, module: &str) -> LevelFilter {
-    let stable = rename(STABLE_TARGETS, module);
-    let former = rename(FORMER_PATHS, module);
+    let stable = stable_target(module);
     // `grapevine` is the binary's own target, so it must not select the `grapevine_*` crates.
-    let in_module = |prefix| {
-        [module, &former].into_iter().find_map(|path| path.strip_prefix(prefix).filter(|rest| !rest.starts_with('_')))
-    };
+    let in_module = |prefix| module.strip_prefix(prefix).filter(|rest| !rest.starts_with('_'));
     directives
         .iter()
         .filter_map(|(prefix, level)| Some((stable.strip_prefix(prefix).or_else(|| in_module(prefix))?, level)))
@@ -102,7 +94,7 @@ where
         let mut line = String::new();
         format().json().with_target(false).format_event(context, Writer::new(&mut line), event)?;
         let members = line.trim_end().strip_suffix('}').ok_or(fmt::Error)?;
-        let target = serde_json::Value::from(rename(STABLE_TARGETS, event.metadata().target()));
+        let target = serde_json::Value::from(stable_target(event.metadata().target()));
         writeln!(writer, "{members},\"target\":{target}}}")
     }
 }
@@ -131,16 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn directives_match_the_former_path_of_a_moved_module() {
-        for directive in ["grapevine_p2p", "grapevine_p2p::deploy", "grapevine_deploy", "server::deploy"] {
-            let directives = format!("{directive}=debug").parse().unwrap();
-            assert_eq!(level(&directives, "grapevine_deploy::deploy::worker"), LevelFilter::DEBUG, "{directive}");
-        }
-    }
-
-    #[test]
     fn every_mapped_module_exists() {
-        for (module, _) in STABLE_TARGETS.iter().chain(FORMER_PATHS) {
+        for (module, _) in STABLE_TARGETS {
             let (name, path) = module.split_once("::").unwrap_or((module, "lib"));
             let file = format!("{}/src/{}.rs", name.strip_prefix("grapevine_").unwrap_or("."), path.replace("::", "/"));
             let groups = [".", "common", "hub", "peer"].map(|group| Path::new(env!("CARGO_MANIFEST_DIR")).join(group));

@@ -29,7 +29,7 @@ pub(crate) fn add_user_with_token(dir: &Path, name: &str, role: UserRole) -> Str
     // The first user must be an admin.
     drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin));
     add_user(dir, &name, role).unwrap();
-    create_token(dir, &name, false, None).unwrap()
+    create_token(dir, &name, false, None, Vec::new()).unwrap()
 }
 
 /// Returns the secret part of a token, which may itself contain the `_` separator.
@@ -82,7 +82,7 @@ async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
     let behind_proxy = behind_proxy.header("cookie", format!("grapevine={bob}")).send().await.unwrap();
     assert_eq!(behind_proxy.status(), 200);
 
-    let reads = create_token(&app.dir, &"bob".parse().unwrap(), true, None).unwrap();
+    let reads = create_token(&app.dir, &"bob".parse().unwrap(), true, None, Vec::new()).unwrap();
     assert_eq!(get(&reads).send().await.unwrap().status(), 200);
     assert_problem(upload(&reads).send().await.unwrap(), 403, "not-allowed").await;
     let log = std::fs::read_to_string(app.dir.join("audit.log")).unwrap();

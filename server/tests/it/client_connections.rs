@@ -151,12 +151,12 @@ fn proxy_flag_is_used_although_the_server_is_reachable() {
         }
         assert_eq!(workspace.read("copy"), "content");
         assert_watch_connects(&mut workspace.command(&format!("watch --json {flags}")));
-        proxy.assert_used("CONNECT 127.0.0.1:");
+        proxy.assert_used(request);
     }
 }
 
 #[test]
-fn https_proxy_is_used_only_when_a_direct_connection_fails() {
+fn only_an_https_url_uses_the_proxy_in_the_environment() {
     let (fleet, trust) = https_server();
     let workspace = Workspace::new(&fleet);
     let proxy = ForwardProxy::start(fleet.port);
@@ -166,27 +166,25 @@ fn https_proxy_is_used_only_when_a_direct_connection_fails() {
         command.env("HTTPS_PROXY", &proxy.url).env("GRAPEVINE_RETRY_FOR", "0");
         command
     };
-    let tunnel = format!("CONNECT 127.0.0.1:{closed} ");
+    let tunnel = format!("CONNECT 127.0.0.1:{} ", fleet.port);
     workspace.write("app", "content");
-    expect(0, &mut command("push app", "https", closed));
+    expect(0, &mut command("push app", "https", fleet.port));
     proxy.assert_used(&tunnel);
-    assert_watch_connects(&mut command("watch --json", "https", closed));
+    assert_watch_connects(&mut command("watch --json", "https", fleet.port));
     proxy.assert_used(&tunnel);
 
-    assert_eq!(expect(0, &mut command("pull app -", "https", fleet.port)).stdout, "content");
-    expect(1, command("ls", "https", closed).env("no_proxy", "example.com, 127.0.0.0/8"));
+    for exempt in ["example.com, 127.0.0.0/8", "*"] {
+        let pulled = expect(0, command("pull app -", "https", fleet.port).env("no_proxy", exempt));
+        assert_eq!(pulled.stdout, "content");
+    }
     // Without TLS, the proxy could read the token.
-    expect(1, &mut command("ls", "http", closed));
+    expect(1, command("ls", "http", closed).env("HTTP_PROXY", &proxy.url).env("ALL_PROXY", &proxy.url));
     assert_eq!(proxy.requests.try_iter().count(), 0);
 
-    let socks = format!("socks5://127.0.0.1:{closed}");
-    expect(0, command("ls", "https", fleet.port).env("HTTPS_PROXY", &socks));
-    let unusable = expect(1, command("ls", "https", closed).env("HTTPS_PROXY", &socks));
-    assert!(unusable.stderr.contains("HTTPS_PROXY is not used"), "{unusable:?}");
     for args in ["ls", "watch"] {
         let down = format!("ci:hunter2@127.0.0.1:{closed}");
         let Outcome { stderr, .. } = expect(1, command(args, "https", closed).env("HTTPS_PROXY", down));
-        assert!(stderr.contains("; through the proxy 127.0.0.1:") && !stderr.contains("hunter2"), "{stderr}");
+        assert!(stderr.contains("through the proxy 127.0.0.1:") && !stderr.contains("hunter2"), "{stderr}");
     }
 }
 

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, SystemTime};
 
 use grapevine_base::log_lines::Line;
+use grapevine_net::pki::open_invitations::Terms;
 use grapevine_net::pki::{self, admin};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
@@ -37,6 +38,7 @@ use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use shared::ids::{FileId, Version};
 use shared::wire::enrolment::{Admission, Role, Status};
 use shared::wire::frame;
+use shared::wire::labels::Labels;
 use shared::wire::peer::{MAJOR, PeerMessage, Purpose};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -75,8 +77,9 @@ pub(crate) fn first_member() -> Fleet {
 pub(crate) async fn member(fleet: &Fleet, role: Role) -> TempDir {
     let (dir, target) =
         (tempfile::tempdir().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await)));
-    let invitation = admin::invite(fleet.server.dir(), &target.into(), role, 1, HOUR).unwrap();
-    pki::join(dir.path(), &invitation).await.unwrap();
+    let invitation =
+        admin::invite(fleet.server.dir(), &target.into(), Terms::new(role, 1, HOUR), &Labels::default()).unwrap();
+    pki::join(dir.path(), &invitation, None).await.unwrap();
     dir
 }
 
@@ -398,7 +401,9 @@ mod slow {
         revoked.wait_for_log("this machine was revoked");
         assert_eq!(revoked.count(after.id), 0, "the revoked machine received a later update");
         let target = SocketAddr::from((Ipv4Addr::LOCALHOST, fleet.origin_port().await));
-        let again = admin::invite(fleet.server.dir(), &target.into(), Role::Peer, 1, HOUR).unwrap();
+        let again =
+            admin::invite(fleet.server.dir(), &target.into(), Terms::new(Role::Peer, 1, HOUR), &Labels::default())
+                .unwrap();
         drop(revoked);
         let backup = dirs[0].path().join("backup");
         let recovery_key = pki::backup::save(fleet.server.dir(), &backup).unwrap();
@@ -408,9 +413,9 @@ mod slow {
         let old = std::fs::read(&key).unwrap();
         assert_eq!(run(&["leave", "--data-dir", path(&dirs[1])]).0, 0);
         grapevine_base::private_file::write(&key, &old).unwrap();
-        let refused = pki::join(dirs[1].path(), &again).await.unwrap_err().to_string();
+        let refused = pki::join(dirs[1].path(), &again, None).await.unwrap_err().to_string();
         assert!(refused.contains("needs a new key"), "{refused}");
         std::fs::remove_file(&key).unwrap();
-        pki::join(dirs[1].path(), &again).await.unwrap();
+        pki::join(dirs[1].path(), &again, None).await.unwrap();
     }
 }

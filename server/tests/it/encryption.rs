@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::shutdown::Tasks;
+use grapevine_client::client::Client;
 use grapevine_client::endpoint::Endpoint;
-use grapevine_client::{republish, watch};
+use grapevine_client::watch::{self, Style};
 use grapevine_net::tls::Trust;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::{Broker as _, Message, Outcome, Publisher as _};
@@ -65,8 +66,7 @@ async fn abandoned_broker_handshake_releases_its_connection() {
 async fn stalled_tls_handshake_times_out() {
     let (listener, began) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap(), Instant::now());
     let site: Endpoint = format!("https://localhost:{}", listener.local_addr().unwrap().port()).parse().unwrap();
-    let reason =
-        republish::run(&site, Some(&TestCa::new().trust()), None, &mut CapturedOutput::default()).await.unwrap_err();
+    let reason = Client::new(&site, Some(&TestCa::new().trust()), None).unwrap().republish(None).await.unwrap_err();
     assert!(explain(&reason).contains("connection timed out after"), "{reason:?}");
     assert!(began.elapsed() < TIMEOUT, "took {:?} of virtual time", began.elapsed());
 }
@@ -109,7 +109,7 @@ async fn https_certificate_is_reloaded_without_restart() {
     server.wait_for_log(format!("open https://127.0.0.1:{port}/ui/"));
     let send_request = async |scheme: &str, authority: &TestCa| {
         let site: Endpoint = format!("{scheme}://localhost:{port}").parse().unwrap();
-        timeout(TIMEOUT, republish::run(&site, Some(&authority.trust()), None, &mut io::sink()))
+        timeout(TIMEOUT, Client::new(&site, Some(&authority.trust()), None).unwrap().republish(None))
             .await
             .expect("no response")
     };
@@ -272,14 +272,14 @@ mod slow {
         let recorder = Proxy::recording(front);
         let url = format!("https://localhost:{}", recorder.port);
         let printed = CapturedOutput::default();
-        let (mut out, trust, token) = (printed.clone(), authority.trust(), tasks.token().clone());
-        tasks.spawn(async move { watch::run(&url.parse().unwrap(), Some(trust), false, &mut out, &token).await });
+        let client = |url: String| Client::new(&url.parse().unwrap(), Some(&authority.trust()), None).unwrap();
+        let watcher = client(url);
+        let (mut out, token) = (printed.clone(), tasks.token().clone());
+        tasks.spawn(async move { watch::follow(&watcher, Style::Text, &mut out, &token).await });
         eventually("the overview is printed", async || printed.text().contains("0 local peers running")).await;
-        let mut out = printed.clone();
         let again = Proxy::recording(authority.start_tls_proxy(app.address, &tasks).await);
         let url = format!("https://localhost:{}", again.port);
-        republish::run(&url.parse().unwrap(), Some(&authority.trust()), None, &mut out).await.unwrap();
-        assert!(printed.text().contains("0 versions queued for republishing"));
+        assert_eq!(client(url).republish(None).await.unwrap().versions, 0);
         for recorder in [recorder, again] {
             assert!(recorder.contains("localhost"), "the proxy recorded no handshake");
             assert!(SECRETS.iter().all(|secret| !recorder.contains(secret)));

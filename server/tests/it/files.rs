@@ -1,6 +1,6 @@
 //! The file API: upload, download, list, replace and delete, and cleanup after rejected requests.
 
-use grapevine_storage::blobs::error::BlobError;
+use grapevine_blob::error::BlobError;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_testbed::wait::eventually;

@@ -13,6 +13,7 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_net::dial::{HostPort, Resolver};
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::status::StatusConfig;
 use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
 use shared::ids::{FileId, Version};
 use shared::wire::condition::Condition;
@@ -41,8 +42,17 @@ impl Overlay {
     }
 
     async fn peer_on(&self, listener: TcpListener, contact: Option<&PeerHandle>, config: PeerConfig) -> PeerHandle {
-        let contacts = contact.map(|contact| contact.addr().into()).into_iter().collect();
-        peer::spawn(listener, PeerConfig { contacts, ..config }, self.observers(), &self.tasks).await.unwrap()
+        let contacts = contact.map(|contact| contact.addr.into()).into_iter().collect();
+        peer::spawn(
+            listener,
+            PeerConfig { contacts, ..config },
+            StatusConfig::default(),
+            self.observers(),
+            &[],
+            &self.tasks,
+        )
+        .await
+        .unwrap()
     }
 
     fn observers(&self) -> Observers {
@@ -96,7 +106,7 @@ async fn restarted_peer_is_rediscovered_and_catches_up() {
     let returning = cluster.peer(None, with_data_dir(dir.path())).await;
     let other = cluster.peer(Some(&returning), injecting("before", 1)).await;
     cluster.known_by(2, &"before".parse().unwrap(), 1).await;
-    let (id, addr) = (returning.id(), returning.addr());
+    let (id, addr) = (returning.id(), returning.addr);
     returning.kill().await;
     let _more = cluster.peer(Some(&other), injecting("meanwhile", 1)).await;
     cluster.known_by(2, &"meanwhile".parse().unwrap(), 1).await;
@@ -111,19 +121,19 @@ async fn restarted_peer_is_rediscovered_and_catches_up() {
 async fn bad_input_closes_only_the_offending_link() {
     let cluster = Overlay::new();
     let peer = cluster.peer(None, PeerConfig::default()).await;
-    let mut other_major = PeerClient::connect(peer.addr()).await;
+    let mut other_major = PeerClient::connect(peer.addr).await;
     other_major.send(&hello(MAJOR + 1, "grapevine")).await;
     assert!(other_major.goodbye_reason().await.contains("protocol version"));
-    let mut other_cluster = PeerClient::connect(peer.addr()).await;
+    let mut other_cluster = PeerClient::connect(peer.addr).await;
     other_cluster.send(&hello(MAJOR, "elsewhere")).await;
     assert!(other_cluster.goodbye_reason().await.contains("cluster"));
-    let mut rude = PeerClient::connect(peer.addr()).await;
+    let mut rude = PeerClient::connect(peer.addr).await;
     rude.send(&PeerMessage::Ping { nonce: 1, catalogue: Fingerprint::default(), partner: Partner::You }).await;
     assert!(rude.goodbye_reason().await.contains("before hello"));
-    let mut oversized = PeerClient::connect(peer.addr()).await;
+    let mut oversized = PeerClient::connect(peer.addr).await;
     oversized.write(&[0xff; 64]).await;
     assert_eq!(oversized.receive_until(|message| matches!(message, PeerMessage::Goodbye { .. })).await, None);
-    let mut good = PeerClient::connect(peer.addr()).await;
+    let mut good = PeerClient::connect(peer.addr).await;
     good.send(&hello(MAJOR, "grapevine")).await;
     let (nonce, catalogue) = (42, Fingerprint::default());
     good.send(&PeerMessage::Ping { nonce, catalogue, partner: Partner::You }).await;
@@ -146,7 +156,10 @@ async fn contact_names_are_resolved_again() {
     };
     let contacts = ["nowhere", "moves"].map(|name| HostPort::new(name, port).unwrap()).to_vec();
     let config = PeerConfig { contacts, resolver: Resolver::Fixed(Arc::new(find)), ..PeerConfig::default() };
-    let second = peer::spawn(listen(1, 0).await, config, cluster.observers(), &cluster.tasks).await.unwrap();
+    let second =
+        peer::spawn(listen(1, 0).await, config, StatusConfig::default(), cluster.observers(), &[], &cluster.tasks)
+            .await
+            .unwrap();
     let neighbours = |peer| move |overview: &Overview| overview.links().iter().any(|(a, b)| *a == peer || *b == peer);
     cluster.wait_until("joined through the name", neighbours(first.id())).await;
     // The first peer has no data directory, so its replacement gets a new identity.
@@ -164,7 +177,7 @@ async fn remote_peer_appears_in_the_overview() {
     let ours = here.peer(None, PeerConfig::default()).await;
     let inject = vec![("f".parse().unwrap(), Version(1))];
     let theirs = there.peer(Some(&ours), PeerConfig { inject, ..PeerConfig::default() }).await;
-    let (id, addr) = (theirs.id(), theirs.addr());
+    let (id, addr) = (theirs.id(), theirs.addr);
     here.wait_until("remote peer listed with its file count", |overview| {
         overview.peers.get(&id).is_some_and(|view| {
             (view.state, view.addr, view.files) == (PeerState::Remote, addr, Some(1))
@@ -235,7 +248,7 @@ mod slow {
         let peer = cluster.peer(None, PeerConfig::default()).await;
         let mut crowd = Vec::new();
         for _ in 0..200 {
-            crowd.push(TcpStream::connect(peer.addr()).await.unwrap());
+            crowd.push(TcpStream::connect(peer.addr).await.unwrap());
         }
         let other = cluster.peer(Some(&peer), PeerConfig::default()).await;
         let (id, other_id) = (peer.id(), other.id());

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use grapevine_storage::blobs::hashes_in;
+use grapevine_blob::listing::hashes_in;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::grapevine;
 use grapevine_testbed::wait::eventually;

@@ -13,6 +13,7 @@ use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_p2p::peer::event_publisher::EventPublisher;
 use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::status::StatusConfig;
 use grapevine_p2p::peer::{self, PeerConfig, PeerHandle};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use serde_json::{Value, json};
@@ -188,7 +189,7 @@ impl Overlay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = PeerConfig { contacts: contacts.iter().map(|contact| (*contact).into()).collect(), ..config };
         let observers = Observers::default().and(Arc::new(EventPublisher::new(self.hub.clone())));
-        peer::spawn(listener, config, observers, &self.tasks).await.unwrap()
+        peer::spawn(listener, config, StatusConfig::default(), observers, &[], &self.tasks).await.unwrap()
     }
 
     async fn known_by(&self, count: u32, file: &str, version: u64) {
@@ -217,9 +218,9 @@ fn uuid(number: usize) -> String {
 async fn legacy_bridge_events_survive_immediate_close() {
     let cluster = Overlay::new();
     let first = cluster.peer(&[], PeerConfig::default()).await;
-    let _second = cluster.peer(&[first.addr()], PeerConfig::default()).await;
+    let _second = cluster.peer(&[first.addr], PeerConfig::default()).await;
     for number in 1..=20 {
-        let mut bridge = TcpStream::connect(first.addr()).await.unwrap();
+        let mut bridge = TcpStream::connect(first.addr).await.unwrap();
         let line = format!("{{\"type\": \"event\", \"file_id\": \"f\", \"version\": {number}, \"ts\": 0}}\n");
         bridge.write_all(line.as_bytes()).await.unwrap();
         drop(bridge);
@@ -231,12 +232,12 @@ async fn legacy_bridge_events_survive_immediate_close() {
 async fn invalid_lines_close_only_the_offending_link() {
     let cluster = Overlay::new();
     let first = cluster.peer(&[], injecting(["before".to_owned()])).await;
-    let legacy = MockLegacyPeer::start(&cluster.tasks, &[first.addr()], &[]).await;
+    let legacy = MockLegacyPeer::start(&cluster.tasks, &[first.addr], &[]).await;
     eventually("the legacy peer learns the first file", async || legacy.version("before") == Some(1)).await;
     for junk in ["{]\n", "{\"type\":\n", &"{".repeat(2 << 20)] {
-        assert!(is_closed_after(first.addr(), junk.as_bytes()).await);
+        assert!(is_closed_after(first.addr, junk.as_bytes()).await);
     }
-    let _second = cluster.peer(&[first.addr()], injecting(["after".to_owned()])).await;
+    let _second = cluster.peer(&[first.addr], injecting(["after".to_owned()])).await;
     cluster.known_by(2, "after", 1).await;
     eventually("the legacy peer learns the second file", async || legacy.version("after") == Some(1)).await;
 }
@@ -247,7 +248,7 @@ async fn json_lines_are_rejected_when_disabled() {
     let gossip = Config { original: false, ..Config::default() };
     let peer = cluster.peer(&[], PeerConfig { gossip, ..PeerConfig::default() }).await;
     let line = b"{\"type\": \"event\", \"file_id\": \"f\", \"version\": 1, \"ts\": 0}\n";
-    assert!(is_closed_after(peer.addr(), line).await);
+    assert!(is_closed_after(peer.addr, line).await);
     assert_eq!(cluster.hub.read(|overview| overview.reached(&"f".parse().unwrap(), Version(1))), None);
 }
 
@@ -267,14 +268,14 @@ mod slow {
     async fn legacy_peer_joins_and_exchanges_files_and_peers() {
         let cluster = Overlay::new();
         let first = cluster.peer(&[], injecting((0..MANY).map(uuid))).await;
-        let second = cluster.peer(&[first.addr()], PeerConfig::default()).await;
-        let legacy = MockLegacyPeer::start(&cluster.tasks, &[second.addr()], &[("theirs", 4)]).await;
+        let second = cluster.peer(&[first.addr], PeerConfig::default()).await;
+        let legacy = MockLegacyPeer::start(&cluster.tasks, &[second.addr], &[("theirs", 4)]).await;
         cluster.known_by(2, "theirs", 4).await;
         let all = (0..MANY).map(uuid).collect::<Vec<_>>();
         eventually("the legacy peer learns all files", async || all.iter().all(|file| legacy.version(file) == Some(1)))
             .await;
         eventually("the legacy peer learns all peers", async || {
-            [&first, &second].iter().all(|o| legacy.knows_peer(o.addr()))
+            [&first, &second].iter().all(|o| legacy.knows_peer(o.addr))
         })
         .await;
         // The legacy peer's state now exceeds 64 KiB. Grapevine still accepts the line.
@@ -287,7 +288,7 @@ mod slow {
     async fn peer_can_join_through_a_legacy_peer() {
         let cluster = Overlay::new();
         let far = cluster.peer(&[], injecting(["ours".to_owned()])).await;
-        let legacy = MockLegacyPeer::start(&cluster.tasks, &[far.addr()], &[("theirs", 4)]).await;
+        let legacy = MockLegacyPeer::start(&cluster.tasks, &[far.addr], &[("theirs", 4)]).await;
         let near = cluster.peer(&[legacy.addr], PeerConfig::default()).await;
         cluster.known_by(2, "theirs", 4).await;
         cluster.known_by(2, "ours", 1).await;

@@ -8,12 +8,14 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_control::wire::readiness::ReadyOut;
+use grapevine_net::pki::Cluster;
 use grapevine_pipeline::broker::amqp::inspector::Depths;
 use grapevine_pipeline::broker::amqp::publisher::AmqpPublisher;
 use grapevine_pipeline::broker::amqp::{Amqp, LEGACY_UNROUTED};
 use grapevine_pipeline::broker::{Broker as _, BrokerError, Deliveries as _, Message, Outcome, Publisher as _};
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
 use grapevine_pipeline::{bridge, relay};
+use grapevine_storage::store::commit::{Request, Target};
 use grapevine_storage::store::{NewContent, Store, StoreConfig};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::applied;
@@ -77,7 +79,7 @@ async fn store_file(store: &Store) -> FileId {
     content.write(b"content".as_slice().into()).await.unwrap();
     let (name, content_type) = ("a".to_owned(), "text/plain".to_owned());
     let new = NewContent { name, content_type, received: content.finish().await.unwrap() };
-    store.create("alice".parse().unwrap(), new, None).await.unwrap().file.id
+    store.commit(Request::new("alice".parse().unwrap(), Target::NewFile), new.into()).await.unwrap().file.id
 }
 
 /// Stores a file as if the broker had confirmed its event.
@@ -221,7 +223,13 @@ impl MonitorFixture {
             depths: found,
             alone_from: from,
         };
-        tasks.spawn(queue_monitor::run(parts, config, tasks.token().clone()));
+        tasks.spawn(queue_monitor::run(
+            parts,
+            Cluster::default(),
+            || std::future::ready(Some(Vec::new())),
+            config,
+            tasks.token().clone(),
+        ));
         Self { hub, depths, alone_from, tasks, store, dir }
     }
 
@@ -487,7 +495,14 @@ mod slow {
         store_file(&store).await;
         let proxy = Proxy::recording(rabbit.port());
         let proxied = Amqp::new(&format!("amqp://127.0.0.1:{}/%2f", proxy.port), "full").unwrap();
-        tasks.spawn(relay::run(store.clone(), proxied, hub, watch::channel(None).1, tasks.token().clone()));
+        tasks.spawn(relay::run(
+            Cluster::default(),
+            store.clone(),
+            proxied,
+            hub,
+            watch::channel(None).1,
+            tasks.token().clone(),
+        ));
         eventually("the message is retried", async || proxy.count("file_id") > 3).await;
         rabbit.ctl(&["clear_policy", "length"]).await;
         eventually("the message is queued", async || admin.depth("full").await == taken + 1).await;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::{env, fs};
 
 use grapevine_api::metrics::families::FAMILIES;
+use grapevine_control::wire::readiness::OpsReady;
 use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::{FailingHook, Fleet, cluster_command};
@@ -16,8 +17,7 @@ use grapevine_testbed::wait::eventually;
 use reqwest::Method;
 use shared::wire::condition::{Condition, Severity};
 use shared::wire::fleet::MachineState;
-use shared::wire::ops::OpsReady;
-use shared::wire::rest::MeOut;
+use shared::wire::identity::IdentityOut;
 
 use crate::support::app::assert_problem;
 
@@ -125,7 +125,7 @@ async fn no_experiments_refuses_faults_peer_actions_and_the_lab() {
     ] {
         assert_problem(fleet.request(method, &path).send().await.unwrap(), 403, "no-experiments").await;
     }
-    assert!(fleet.get::<MeOut>("/me").await.no_experiments);
+    assert!(fleet.get::<IdentityOut>("/me").await.no_experiments);
     fleet.get::<serde_json::Value>("/peers").await;
     let file = fleet.upload("a", b"1").await;
     fleet.wait_for_rollout(&file, |rollout| rollout.complete).await;
@@ -183,7 +183,10 @@ mod slow {
         let on_api = fleet.get::<ReadyOut>("/ready").await.conditions.remove(0);
         let on_ops = ops.ready().await.conditions.remove(0);
         assert_eq!((on_api.name, on_api.severity), (Condition::RolloutFailed, Severity::Warning));
-        assert_eq!((on_ops.name, on_ops.severity, &on_ops.docs), (on_api.name, on_api.severity, &on_api.docs));
+        assert_eq!(
+            (on_ops.name.as_str(), on_ops.severity, &on_ops.docs),
+            (on_api.name.code(), on_api.severity, &on_api.docs)
+        );
         assert!(on_api.detail.contains("secret-bad") && on_api.docs.ends_with("#rollout_failed"));
         for page in [
             ops.text(&on_ops.docs).await,

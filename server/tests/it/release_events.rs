@@ -1,7 +1,8 @@
 //! The events of staged rollouts and of health: who receives them, and how `watch` prints them.
 
 use futures_util::StreamExt as _;
-use grapevine_client::watch;
+use grapevine_client::client::Client;
+use grapevine_client::watch::{self, Style};
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_testbed::wait::TIMEOUT;
 use reqwest::Method;
@@ -68,7 +69,9 @@ async fn watch_prints_them_in_order() {
     let mut printed = BufReader::new(UnixStream::from_std(printed).unwrap()).lines();
     let site = app.address.to_string().parse().unwrap();
     let token = app.state.tasks.token().clone();
-    app.state.tasks.spawn(async move { drop(watch::run(&site, None, false, &mut &out, &token).await) });
+    app.state.tasks.spawn(async move {
+        drop(watch::follow(&Client::new(&site, None, None).unwrap(), Style::Text, &mut &out, &token).await)
+    });
     let mut next_line = async || timeout(TIMEOUT, printed.next_line()).await.unwrap().unwrap().unwrap();
     next_line().await;
     emit(&app, &file.id, "run");

@@ -44,7 +44,7 @@ async fn forwarded_change_without_a_trusted_copy_is_republished() {
     let deps = QueueMonitorDeps { broker: rabbit.broker_on("stale"), store: store.clone(), hub, depths, alone_from };
     let config = QueueMonitorConfig { taken_after: Duration::ZERO, ..QueueMonitorConfig::default() };
     let trusted = || ready(Some(Vec::new()));
-    tasks.spawn(queue_monitor::run_with_origin(deps, cluster, trusted, config, tasks.token().clone()));
+    tasks.spawn(queue_monitor::run(deps, cluster, trusted, config, tasks.token().clone()));
     eventually("the change is republished", async || store.outbox_files().await.unwrap().contains(&file)).await;
     tasks.shut_down(TIMEOUT).await;
 }

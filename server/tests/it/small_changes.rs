@@ -25,7 +25,7 @@ use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::wait::eventually;
-use grapevine_tree::pack::Source;
+use grapevine_tree::pack::{ScanOptions, Source};
 use reqwest::Method;
 use sha2::{Digest as _, Sha256};
 use shared::format::bytes;
@@ -49,7 +49,7 @@ pub(crate) fn write_site(workspace: &Workspace, large_bytes: usize) {
 /// Returns the archive of a tree, read without any cache.
 pub(crate) fn archive(tree: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Source::scan(tree, Vec::new()).unwrap().write(&mut bytes).unwrap();
+    Source::open(tree, ScanOptions::default()).unwrap().write(&mut bytes).unwrap();
     bytes
 }
 

@@ -4,7 +4,8 @@ use std::io::Cursor;
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use grapevine_base::shutdown::Tasks;
-use grapevine_client::watch;
+use grapevine_client::client::Client;
+use grapevine_client::watch::{self, Style};
 use grapevine_pipeline::outbox_depth;
 use grapevine_testbed::wait::TIMEOUT;
 use serde_json::Value;
@@ -173,7 +174,9 @@ async fn watch_resumes_after_a_lost_connection() {
     reported.set_nonblocking(true).unwrap();
     let mut reported = BufReader::new(UnixStream::from_std(reported).unwrap()).lines();
     let token = app.state.tasks.token().clone();
-    app.state.tasks.spawn(async move { drop(watch::run(&site, None, true, &mut &out, &token).await) });
+    app.state.tasks.spawn(async move {
+        drop(watch::follow(&Client::new(&site, None, None).unwrap(), Style::Json, &mut &out, &token).await)
+    });
     let mut frames = Vec::new();
     let mut wait_for_line = async |text: &str| {
         loop {
@@ -245,8 +248,15 @@ mod slow {
         let (site, tasks) = (listener.local_addr().unwrap().to_string().parse().unwrap(), Tasks::default());
         let token = tasks.token().clone();
         let watching = token.clone();
-        let watching = Tasks::default()
-            .spawn(async move { watch::run(&site, None, false, &mut Cursor::new(Vec::new()), &watching).await });
+        let watching = Tasks::default().spawn(async move {
+            watch::follow(
+                &Client::new(&site, None, None).unwrap(),
+                Style::Text,
+                &mut Cursor::new(Vec::new()),
+                &watching,
+            )
+            .await
+        });
         let connection = async || accept_async(listener.accept().await.unwrap().0).await.unwrap();
         let first = timeout(TIMEOUT, connection()).await.unwrap();
         // The first connection stays open but silent, so `watch` must time out and reconnect.

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
-use grapevine_control::wire::ability::{Abilities, Ability};
+use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::deploy_report::{Activity, Content, Definition, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::{Details, Disk, LiveRelease};
 use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
@@ -24,7 +24,7 @@ use shared::ids::{FileId, PeerId, Version};
 use shared::wire::fleet::MachineCondition;
 use shared::wire::status::{
     Arrival, DigestKey, FileReport, Hello, MAX_DEPLOYMENTS, MAX_FRAME_BYTES, MAX_ITEMS, MAX_NAME_BYTES, MAX_TEXT_BYTES,
-    MachineInfo, Message, NameKey, Phase, Progress, Rejections, Report, Revision, ServerMessage, StatusError, paginate,
+    MachineInfo, Message, NameKey, Phase, Progress, Rejections, Revision, StatusError, paginate,
 };
 use shared::wire::update::FileUpdate;
 
@@ -131,14 +131,12 @@ fn offer(update: FileUpdate) -> ToMachine {
     ToMachine::Offer(Box::new(Offer { candidate, order, remaining_ms: 9000, soak_ms: 2000 }))
 }
 
-/// Checks one message of each kind, in order, against the corpus and against `Old`, the type of Grapevine 0.2.0.
-fn check_all<M: Message + PartialEq + Debug, Old: Message + Into<M>>(direction: &str, messages: Vec<M>) {
+/// Checks one message of each kind, in order, against the corpus.
+fn check_all<M: Message + PartialEq + Debug>(direction: &str, messages: Vec<M>) {
     assert_eq!(messages.len(), usize::from(M::KINDS));
     for (kind, message) in (0..).zip(messages) {
         let frame = message.encode().unwrap();
         check(&format!("{direction}-{kind}"), &frame);
-        let old = Old::decode(&frame).unwrap().map(Into::into);
-        assert_eq!(old.as_ref(), (kind < Old::KINDS).then_some(&message));
         assert_eq!(M::decode(&[&frame[..], b"later fields"].concat()), Ok(Some(message)));
         assert!(M::decode(&frame[..frame.len() - 1]).is_err());
     }
@@ -189,15 +187,10 @@ fn corpus_has_every_message_to_a_server() {
         ToServer::Join { canary_for: info().deployments },
         failed_trial("late".to_owned()),
         ToServer::Deployment(unhealthy("down".to_owned())),
-        ToServer::Abilities(Abilities::from_iter([
-            Ability::ReadsConfidential,
-            Ability::TakesTurns,
-            Ability::Exports,
-            Ability::UnpacksLargeDirectories,
-        ])),
+        ToServer::Abilities(postcard::from_bytes(&[0b1111]).unwrap()),
         ToServer::Slots(SlotReport { serial: 9, services: vec![service()], unread: info().deployments }),
     ];
-    check_all::<_, Report>("report", messages);
+    check_all("report", messages);
 }
 
 #[test]
@@ -229,35 +222,13 @@ fn corpus_has_every_message_to_a_machine() {
         ToMachine::Drain(HoldMark { at_ms: 9, is_held: true }),
         ToMachine::Urgent(Urgent::Version(info().deployments[0], Version(2))),
     ];
-    check_all::<_, ServerMessage>("server", messages);
+    check_all("server", messages);
 }
 
 #[test]
-fn record_of_grapevine_0_4_0_has_no_memberships_and_is_a_prefix_of_the_present_one() {
-    let frame = include_bytes!("../../fuzz/corpus/status/report-9-0.4.0");
-    let record = unhealthy("down".to_owned());
-    assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
-    let expected = ToServer::Deployment(DeploymentReport { memberships: Vec::new(), warnings: Vec::new(), ..record });
-    assert_eq!(ToServer::decode(frame), Ok(Some(expected)));
-}
-
-#[test]
-fn record_of_grapevine_0_5_0_has_no_warnings_and_is_a_prefix_of_the_present_one() {
-    let frame = include_bytes!("../../fuzz/corpus/status/report-9-0.5.0");
-    let record = unhealthy("down".to_owned());
-    assert!(ToServer::Deployment(record.clone()).encode().unwrap().starts_with(frame));
-    let expected = ToServer::Deployment(DeploymentReport { warnings: Vec::new(), ..record });
-    assert_eq!(ToServer::decode(frame), Ok(Some(expected)));
-}
-
-#[test]
-fn slots_of_grapevine_0_6_0_have_no_vitals_and_are_a_prefix_of_the_present_ones() {
-    let frame = include_bytes!("../../fuzz/corpus/status/report-11-0.6.0");
-    let mut report = SlotReport { serial: 9, services: vec![service()], unread: info().deployments };
-    assert!(ToServer::Slots(report.clone()).encode().unwrap().starts_with(frame));
-
-    report.services[0].names[0].vitals = None;
-    assert_eq!(ToServer::decode(frame), Ok(Some(ToServer::Slots(report))));
+fn peer_states_every_ability_that_a_server_of_0_7_0_requires() {
+    let bits = [false, true].map(|exports| postcard::to_stdvec(&Abilities::own(exports)).unwrap());
+    assert_eq!(bits, [[0b111_1011], [0b111_1111]]);
 }
 
 fn assert_oversized<M: Message + Debug>(message: &M) {
@@ -283,8 +254,7 @@ fn oversized_fields_are_rejected() {
     assert_oversized(&ToServer::Deployment(DeploymentReport { policy: Some(long_policy), ..unhealthy(String::new()) }));
     assert_oversized(&offer(FileUpdate { name: long_text(), ..upload().update }));
     assert_oversized(&ToMachine::Uploads(vec![upload(); MAX_UPLOADS + 1]));
-    assert_oversized(&Report::Files(vec![file(MAX_ITEMS + 1, 0)]));
-    assert_oversized(&ServerMessage::Refused { reason: long_text() });
+    assert_oversized(&ToMachine::Refused { reason: long_text() });
 }
 
 #[test]

@@ -27,7 +27,7 @@ const MAX_OVERTAKEN: usize = 8;
 pub struct Directory {
     me: PeerId,
     own: Advert,
-    /// `None` for a peer of an older release.
+    /// `None` if its census record has no advert.
     adverts: BTreeMap<PeerId, Option<Advert>>,
 }
 

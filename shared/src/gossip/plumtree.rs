@@ -127,10 +127,6 @@ impl Tree {
         }
     }
 
-    pub(super) fn is_congested(&self, link: LinkId) -> bool {
-        self.branches.get(&link).is_some_and(Branch::is_congested)
-    }
-
     /// Resumes broadcasts on `link`. Returns the number withheld, which the caller must deliver by reconciliation.
     pub fn drained(&mut self, link: LinkId) -> u64 {
         self.branches.get_mut(&link).map_or(0, Branch::drained)

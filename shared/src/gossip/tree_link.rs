@@ -181,10 +181,6 @@ impl Branch {
         self.lazy_count = 0;
     }
 
-    pub(super) fn is_congested(&self) -> bool {
-        self.withheld.is_some()
-    }
-
     /// Resumes sending after congestion. Returns the number of broadcasts withheld.
     pub fn drained(&mut self) -> u64 {
         self.withheld.take().unwrap_or(0)

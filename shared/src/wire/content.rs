@@ -7,7 +7,6 @@ use serde::de::Visitor;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ManifestHash, PeerId};
-use crate::wire::manifest::MAX_CHUNK_BYTES;
 use crate::wire::receipts::Receipt;
 
 pub mod frame;
@@ -28,16 +27,11 @@ pub const MAX_OPEN_BYTES: u64 = 4 << 20;
 pub const MAX_INTERESTS: usize = 4096;
 /// Minimum interval between [`ContentMessage::Have`] messages for the same blob on one connection.
 pub const HAVE_EVERY_MS: u64 = 20;
-/// Size of a leaf, the block that delta transfer compares. Matches the page size of most disks and databases.
-pub const LEAF_BYTES: usize = 4096;
-/// Length of a leaf checksum, a truncated BLAKE3 hash. Collisions are improbable, and the assembled chunk is verified
-/// anyway.
-pub const SUM_BYTES: usize = 16;
 /// Maximum number of delta bases in one [`ContentMessage::AskChunks`]. A longer series of changed chunks is probably
 /// entirely new data.
 pub const MAX_NEAR: usize = 64;
-/// Total size of the leaf checksums of the largest possible chunk.
-pub const MAX_SUMS_BYTES: usize = (MAX_CHUNK_BYTES as usize).div_ceil(LEAF_BYTES) * SUM_BYTES;
+/// Maximum size of the encoded base in a [`Near`].
+pub const MAX_BASE_BYTES: usize = 256;
 /// Maximum length of the reason in a [`ContentMessage::Goodbye`].
 pub const MAX_REASON_BYTES: usize = 256;
 
@@ -94,7 +88,7 @@ pub enum ContentMessage {
         request: u32,
         manifest: ManifestHash,
         chunks: Run,
-        /// Checksums of similar data that the sender already has, for delta transfer.
+        /// Similar data that the sender already has, for patches.
         near: Vec<Near>,
     },
     /// Cancels a request. Response data that is already in flight may still arrive.
@@ -119,16 +113,6 @@ pub enum ContentMessage {
         len_bytes: u32,
         request: u32,
         chunks: Run,
-    },
-    /// A delta response with only the blocks of a chunk that differ from the requester's [`Near`]. The data follows the
-    /// frame.
-    Leaves {
-        /// Length of the data after the frame.
-        len_bytes: u32,
-        request: u32,
-        chunk: u32,
-        /// Ranges of the included blocks, in ascending order.
-        leaves: Vec<Run>,
     },
     /// The next chunk of a response, as one Zstandard frame that follows this frame.
     Compressed {
@@ -156,17 +140,16 @@ pub struct ContentHello {
     pub peer: PeerId,
 }
 
-/// The base for a delta transfer: checksums of the data at a chunk's position in an older version of the file.
+/// The data of an older version of the file, against which a chunk may be patched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Near {
     /// Index of the requested chunk.
     pub chunk: u32,
-    /// Concatenated checksums of [`SUM_BYTES`] each, one per [`LEAF_BYTES`] block of the older file version.
-    /// Peers of Grapevine 0.5.0 and later send the base of a patch instead.
-    pub sums: Blob,
+    /// An encoded base. A sender that cannot decode it sends the whole chunk.
+    pub base: Blob,
 }
 
-/// A range of consecutive chunk, page or leaf indices.
+/// A range of consecutive chunk or page indices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Run {
     pub first: u32,
@@ -206,10 +189,9 @@ impl ContentMessage {
     /// Returns the length of the raw data that follows this message's frame.
     pub fn follow_bytes(&self) -> u32 {
         match self {
-            Self::Chunks { len_bytes, .. }
-            | Self::Leaves { len_bytes, .. }
-            | Self::Compressed { len_bytes, .. }
-            | Self::Unknown { len_bytes, .. } => *len_bytes,
+            Self::Chunks { len_bytes, .. } | Self::Compressed { len_bytes, .. } | Self::Unknown { len_bytes, .. } => {
+                *len_bytes
+            }
             Self::Hello(_)
             | Self::Goodbye { .. }
             | Self::Interest { .. }

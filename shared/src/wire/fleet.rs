@@ -31,7 +31,7 @@ pub enum RolloutState {
     Failed,
     /// The machine is offline or stopped, and had not finished.
     Offline,
-    /// The machine is too old to report, so its export and hook results are unknown.
+    /// The machine runs a release before Grapevine 0.7.0, so the server refuses its reports.
     Legacy,
     /// The machine has not received the announcement.
     Pending,

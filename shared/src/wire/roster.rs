@@ -12,7 +12,7 @@ pub enum MachineSource {
     Local,
     /// A peer in another process that has reported.
     Remote,
-    /// The census and probes, for a peer that is too old to report.
+    /// The census or the refused greeting of a peer that is too old.
     Legacy,
     /// The census or the member registry, for a machine that has not reported yet.
     Unreported,

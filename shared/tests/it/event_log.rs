@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use shared::gossip::node::Node;
 use shared::ids::{FileId, PeerId, Version};
+use shared::sim::event_log::SimEvent;
 use shared::sim::host::{addr, peer_id};
 use shared::sim::scenario::{Action, Scenario, ScenarioName};
 use shared::sim::world::World;
@@ -53,7 +54,10 @@ fn watch(
         now = now + STEP;
         world.run_until(now).unwrap();
         for event in world.take_story() {
-            event.fold_into(&mut overview);
+            match event {
+                SimEvent::Kept(restored) => overview.load(restored),
+                SimEvent::Happened(entry) => overview.apply(entry),
+            }
         }
         inspect(&world, &overview);
     }

@@ -5,7 +5,7 @@
 use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
-use dashboard::layout::scene::{Node, Scene};
+use dashboard::layout::scene::{Graph, Node, Scene};
 use dashboard::layout::status::Status;
 use dashboard::layout::{Point, Polar, Size};
 use dashboard::model::Model;
@@ -49,7 +49,7 @@ fn svg(model: &Model) -> Option<String> {
     let mut shown = topology::topology(model, Some(&Ripple { file: file.clone(), is_by_hops: false }));
     shown.parts.clear();
     let mut scene = Scene::default();
-    scene.arrange(&shown, SIZE, true);
+    scene.show(&Graph { topology: shown.clone(), ..Graph::default() }, SIZE, true);
     let (axis, middle) = (scene.axis?, scene.middle());
     let second = |node: &Node| Some(axis.share(node.told?.after?) * ANIMATION_S);
     let mut parts = vec![format!(

@@ -6,6 +6,8 @@ use shared::wire::fleet::MachineState;
 /// A top-level tab of the dashboard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tab {
+    /// Artifacts, services and the list of problems.
+    Releases,
     /// Topology graph and uploads.
     Live,
     Files,
@@ -21,10 +23,12 @@ pub enum Tab {
 
 impl Tab {
     /// All tabs in navigation order.
-    pub const NAVIGATION: [Self; 6] = [Self::Live, Self::Machines, Self::Files, Self::Time, Self::Lab, Self::Simulator];
+    pub const NAVIGATION: [Self; 7] =
+        [Self::Releases, Self::Live, Self::Machines, Self::Files, Self::Time, Self::Lab, Self::Simulator];
 
     pub fn name(self) -> &'static str {
         match self {
+            Self::Releases => "Releases",
             Self::Live => "Live",
             Self::Machines => "Machines",
             Self::Files => "Files",
@@ -37,6 +41,7 @@ impl Tab {
     /// Returns the tab's URL fragment.
     pub fn address(self) -> &'static str {
         match self {
+            Self::Releases => RELEASES,
             Self::Live => "#live",
             Self::Machines => "#machines",
             Self::Files => "#files",
@@ -87,10 +92,10 @@ pub fn rollout(file: &FileId) -> String {
     format!("{ROLLOUT}/{file}")
 }
 
-/// URL fragment of the Releases view, which [`View`] counts as part of the Machines tab.
+/// URL fragment of the Releases view.
 pub const RELEASES: &str = "#releases";
 
-/// URL fragment of the list of problems, which is part of the Releases view's code.
+/// URL fragment of the list of problems, which is part of the Releases tab.
 pub const PROBLEMS: &str = "#problems";
 const SERVICES: &str = "#services";
 
@@ -100,7 +105,6 @@ pub fn service(name: &str) -> String {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReleasesRoute {
     List,
     Name(FileId),
@@ -174,8 +178,8 @@ impl View {
     /// Parses a URL fragment. Unknown fragments open the Live tab.
     pub fn at(fragment: &str) -> Self {
         let (place, file) = fragment.split_once('/').unwrap_or((fragment, ""));
-        if matches!(place, RELEASES | PROBLEMS | SERVICES) {
-            return Self::at(Tab::Machines.address());
+        if matches!(place, PROBLEMS | SERVICES) {
+            return Self::at(RELEASES);
         }
         if place == ROLLOUT {
             return Self { file: file.parse().ok(), ..Self::at(Tab::Machines.address()) };
@@ -203,14 +207,14 @@ mod tests {
         assert_eq!(MachinesRoute::at(&machines_in(offline)), MachinesRoute::State(offline));
         assert_eq!(MachinesRoute::at("#machines/web"), MachinesRoute::Search("web".to_owned()));
         assert_eq!(View::at("#machines/web"), View::at("#machines"));
-        let file = "a b".parse().unwrap();
-        assert_eq!(ReleasesRoute::at(&release(&file)), Some(ReleasesRoute::Name("a b".parse().unwrap())));
+        assert_eq!(ReleasesRoute::at("#releases/a b"), Some(ReleasesRoute::Name("a b".parse().unwrap())));
         assert_eq!([RELEASES, "#machines"].map(ReleasesRoute::at), [Some(ReleasesRoute::List), None]);
         assert_eq!(ReleasesRoute::at("#releases/ci/web/a b"), Some(ReleasesRoute::Named("ci/web/a b".to_owned())));
         assert_eq!(
             grapevine_control::wire::release_status::page_of("ci/a.b/é %|>."),
             "#releases/ci/a.b/%C3%A9%20%25%7C%3E%2E"
         );
+        let file = "a b".parse().unwrap();
         let view = View::at(&rollout(&file));
         assert_eq!((view.place, view.file), (Tab::Machines, Some(file)));
     }

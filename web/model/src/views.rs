@@ -28,12 +28,7 @@ pub(crate) fn list(items: impl IntoIterator<Item = AnyView>) -> AnyView {
 }
 
 /// Renders a view as HTML, without Leptos's placeholder comments.
+#[cfg(test)]
 pub(crate) fn render(view: impl RenderHtml) -> String {
-    // `to_html` needs the `ssr` feature, which disables event handlers and so is off in the browser.
-    if cfg!(target_family = "wasm") {
-        let parent = Dom::create_element("div", None);
-        view.build().mount(&parent, None);
-        return parent.inner_html().replace("<!---->", "");
-    }
     view.to_html().replace("<!>", "")
 }

@@ -14,7 +14,7 @@ use web_sys::File;
 
 use crate::components::confirm::on_escape;
 use crate::components::focus;
-use crate::components::reactive::{Content, click, flag, memo, part, text};
+use crate::components::reactive::{Part, click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::components::upload::picker::collect;
 use crate::refetch::Fetched;
@@ -53,17 +53,13 @@ pub fn FileTableRow(
     file: Signal<FileOut>,
     user: Signal<UserId>,
     /// The file's replication status.
-    spread: Content,
+    spread: Part,
     actions: FileActions,
 ) -> impl IntoView {
     let id = file.get().id;
     let href = format!("{}/{}", Tab::Files.address(), js_sys::encode_uri_component(&id));
     let is_owner = memo(move || file.get().owner_id == user.get().as_str());
     let opener = NodeRef::new();
-    let spread = match spread {
-        Content::View(content) => view! { <div class="spread">{content}</div> }.into_any(),
-        Content::Html(html) => view! { <div class="spread" inner_html=html></div> }.into_any(),
-    };
     let (buttons, expanded) = controls(file, user, actions, opener);
     view! {
         <tr data-testid="file-row" data-file-id=id.clone()>
@@ -77,7 +73,7 @@ pub fn FileTableRow(
             <td class="figure muted">
                 <time datetime=text(move || file.get().updated_at)>{text(move || local_time(&file.get().updated_at))}</time>
             </td>
-            <td>{spread}</td>
+            <td><div class="spread">{spread}</div></td>
             <td class="actions">{menu(file, format!("menu-{id}"), opener, buttons)}</td>
         </tr>
         {part(move || expanded().map(|content| view! { <tr class="panel"><td colspan="7">{content}</td></tr> }))}

@@ -9,7 +9,7 @@ use shared::wire::event::PeerState;
 use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
-use crate::components::reactive::{Content, Text, click, part, text};
+use crate::components::reactive::{Part, Text, click, part, text};
 
 #[derive(Debug, Clone, Copy)]
 pub struct PeerActions {
@@ -31,14 +31,10 @@ pub fn PeerTableRow(
     /// The accessible label of the row's checkbox.
     choose_it: Text,
     /// The peer's name and state, and what it runs.
-    facts: Content,
+    facts: Part,
     chosen: SelectedPeers,
     actions: PeerActions,
 ) -> impl IntoView {
-    let facts = match facts {
-        Content::View(content) => view! { <td class="wide" title=peer.to_string()>{content}</td> }.into_any(),
-        Content::Html(html) => view! { <td class="wide" title=peer.to_string() inner_html=html></td> }.into_any(),
-    };
     let cell = NodeRef::<Td>::new();
     let buttons = buttons(peer, state, actions, refocus_after_press(cell, state));
     view! {
@@ -55,7 +51,7 @@ pub fn PeerTableRow(
                     }
                 />
             </td>
-            {facts}
+            <td class="wide" title=peer.to_string()>{facts}</td>
             <td class="actions" node_ref=cell>{buttons}</td>
         </tr>
     }

@@ -10,7 +10,7 @@ use shared::ids::FileId;
 
 use crate::components::peer_graph::{PeerGraph, SelectedPeers};
 use crate::components::player::{AtEnd, Controls};
-use crate::components::reactive::{Content, Text, click, flag, memo, part, text};
+use crate::components::reactive::{Part, Text, click, flag, memo, part, text};
 
 /// Playback speeds in thousandths of real time, with their labels.
 const SPEEDS: [(u32, &str); 5] =
@@ -32,7 +32,7 @@ pub fn PlaybackScreen(
     clock: Text,
     /// An activity histogram to draw above the seek bar.
     #[prop(optional)]
-    strip: Option<Content>,
+    strip: Option<Part>,
     /// Extra controls to show with the playback buttons.
     #[prop(optional)]
     more: Option<AnyView>,
@@ -82,20 +82,13 @@ pub fn PlaybackScreen(
     }
 }
 
-fn histogram(content: Content) -> AnyView {
-    let svg = leptos::svg::svg()
-        .attr("viewBox", "0 0 100 100")
-        .attr("preserveAspectRatio", "none")
-        .attr("aria-hidden", "true");
-    match content {
-        Content::View(bars) => svg.child(bars).into_any(),
-        Content::Html(html) => svg.inner_html(html).into_any(),
-    }
+fn histogram(bars: Part) -> AnyView {
+    view! { <svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true">{bars}</svg> }.into_any()
 }
 
 /// The play, pause, step, speed and seek controls.
 #[component]
-fn Transport(controls: Controls, clock: Text, strip: Option<Content>, more: Option<AnyView>) -> impl IntoView {
+fn Transport(controls: Controls, clock: Text, strip: Option<Part>, more: Option<AnyView>) -> impl IntoView {
     let Controls { now, end, plays, speed, goal, is_live, at_end, .. } = controls;
     let is_playing = memo(move || is_live.get() || plays.get() || goal.get().is_some_and(|goal| goal != now.get()));
     let toggle = move |_| {

@@ -34,19 +34,6 @@ pub fn dynamic(view: impl Fn() -> AnyView + Send + 'static) -> Part {
     Box::new(move || Some(view()))
 }
 
-/// An element's reactive content.
-pub enum Content {
-    View(Part),
-    /// Markup that is inserted without escaping. Only the components kept from release 0.1.0 use this.
-    Html(Text),
-}
-
-impl std::fmt::Debug for Content {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Content").finish_non_exhaustive()
-    }
-}
-
 pub type Click = Box<dyn FnMut(MouseEvent)>;
 
 pub fn click(handler: impl FnMut(MouseEvent) + 'static) -> Click {
@@ -61,7 +48,7 @@ pub fn memo<T: PartialEq + Send + Sync + 'static>(compute: impl Fn() -> T + Send
 
 /// Returns a counter of stream frames that stays at 0 while the given view is hidden, so hidden views do not redraw.
 pub fn frames_while_visible(session: Session, tab: Tab) -> Memo<u64> {
-    memo(move || if session.view().place == tab { session.model.with(Model::frames) } else { 0 })
+    memo(move || if session.tab() == tab { session.model.with(Model::frames) } else { 0 })
 }
 
 /// Runs a closure once, and again whenever a signal it read changes.

@@ -17,9 +17,7 @@ use web_sys::File;
 
 use crate::components::file_row::{FileActions, FileTableRow, last_found};
 use crate::components::focus;
-use crate::components::reactive::{
-    Content, click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text,
-};
+use crate::components::reactive::{click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
 use crate::components::upload::picker::upload_buttons;
 use crate::components::user_switch::user_field;
@@ -73,7 +71,7 @@ pub fn Files(session: Session) -> impl IntoView {
     let actions = actions(&listing, uploads);
     let shown = memo(move || Some(session.view()).filter(|view| view.place == Tab::Files)?.file);
     // The event stream has rollout counts only for recent files.
-    let is_listed = move || (session.view().place == Tab::Files && shown.with(Option::is_none)).then_some(());
+    let is_listed = move || (session.tab() == Tab::Files && shown.with(Option::is_none)).then_some(());
     refetch_on_fleet_change(session, is_listed, move |()| listing.refresh());
     let releases = use_context::<Findings>().map_or_else(Fetched::new, |findings| findings.releases);
     let may_switch =
@@ -205,7 +203,7 @@ fn row(
     let remark = move || release.with(|release| views::releases::remark(release.as_ref()?));
     let spread = dynamic(move || (replication(), remark()).into_any());
     let user = session.user.into();
-    Some(view! { <FileTableRow file=file user=user spread=Content::View(spread) actions=actions /> })
+    Some(view! { <FileTableRow file=file user=user spread=spread actions=actions /> })
 }
 
 fn actions(listing: &Listing, uploads: Uploads) -> FileActions {

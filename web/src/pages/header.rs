@@ -80,10 +80,10 @@ fn notices(session: Session) -> impl IntoView {
 fn heading(session: Session) -> impl IntoView {
     let parts = memo(move || session.model.with(Headline::parts));
     let lead = move || {
-        let prefix = match session.view().place {
+        let prefix = match session.tab() {
             Tab::Simulator => "Live network: ",
             Tab::Time => "Now: ",
-            Tab::Live | Tab::Machines | Tab::Files | Tab::Lab => "",
+            Tab::Releases | Tab::Live | Tab::Machines | Tab::Files | Tab::Lab => "",
         };
         let age = if session.stale.get() { "Last known: " } else { "" };
         if parts.with(Option::is_some) { format!("{prefix}{age}") } else { String::new() }

@@ -57,7 +57,7 @@ pub fn Live(
             let traced = model.overview()?.files.get(&file)?;
             traced.rollout.map(|_| traced.version)
         })?;
-        (session.tab() == Some(Tab::Live)).then_some((file, version))
+        (session.tab() == Tab::Live).then_some((file, version))
     })));
     let trace = part(move || {
         let file = session.traced_file()?;
@@ -116,8 +116,7 @@ fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): Rel
     // The panel also fetches the zones, which matter only with machines in other processes.
     let has_remote =
         |model: &Model| model.overview().is_some_and(|it| it.machines().any(|(_, machine)| !machine.local));
-    let is_needed =
-        memo(move || session.tab() == Some(Tab::Live) && (has_releases() || session.model.with(has_remote)));
+    let is_needed = memo(move || session.tab() == Tab::Live && (has_releases() || session.model.with(has_remote)));
     view! { <div class="on-map-place" hidden=flag(move || !has_releases() || session.view().has_rings)><Later session=session is_shown=flag(move || is_needed.get()) fetch=loader /></div> }
         .into_any()
 }

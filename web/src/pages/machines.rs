@@ -29,8 +29,8 @@ type Roster = Fetched<Vec<MachineOut>>;
 #[component]
 pub fn Machines(session: Session) -> impl IntoView {
     let route = memo(move || session.address.with(|address| MachinesRoute::at(address)));
-    let file = memo(move || session.view().file.filter(|_| session.view().place == Tab::Machines));
-    let is_shown = memo(move || session.tab() == Some(Tab::Machines) && file.with(Option::is_none));
+    let file = memo(move || session.view().file.filter(|_| session.tab() == Tab::Machines));
+    let is_shown = memo(move || session.tab() == Tab::Machines && file.with(Option::is_none));
     let selected = memo(move || if let MachinesRoute::Machine(id) = route.get() { Some(id) } else { None });
     let roster = Roster::new();
     refetch_on_fleet_change(

@@ -14,7 +14,7 @@ use web_sys::{Element, Event};
 
 use crate::components::peer_graph::Hovered;
 use crate::components::peer_row::{PeerActions, PeerTableRow};
-use crate::components::reactive::{Content, click, effect, flag, frames_while_visible, memo, part, rows, text};
+use crate::components::reactive::{click, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::findings::Findings;
 use crate::pages::live_commands;
 use crate::pages::requests::RequestScope;
@@ -151,7 +151,7 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
             state=state
             state_name=state_name
             choose_it=label
-            facts=Content::View(summary)
+            facts=summary
             chosen=session.chosen
             actions=actions
         />

@@ -13,7 +13,7 @@ mod service;
 mod state;
 
 use dashboard::releases::{matching, services, sole_service};
-use dashboard::route::ReleasesRoute;
+use dashboard::route::{ReleasesRoute, Tab};
 use dashboard::views;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::service_status::ServiceStatus;
@@ -70,7 +70,7 @@ pub(crate) fn view(session: Session) -> AnyView {
     }
     };
     view! {
-        {uploads.tray(None, "content")}
+        {uploads.tray(Tab::Releases, "content")}
         <div hidden=flag(move || !is_listed.get())>{part(unknown)}{list(session, uploads, all, declared)}</div>
         {rows(move || Vec::from_iter(file.get()), FileId::to_string, move |file| name::page(session, uploads, all, &file))}
         {rows(move || Vec::from_iter(of_several()), String::clone, move |name| service::page(session, all, &name))}

@@ -105,10 +105,8 @@ fn question(release: &ReleaseOut, to: u64) -> String {
     let speed = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
     let machines = format!("{}, {speed}", counted(release.total().into(), "machine"));
     let machines = if release.is_deployed() { &machines } else { "every machine" };
-    let old = Some(named(&release.unpaced)).filter(|names| !names.is_empty());
-    let old = old.map(|names| format!(" Too old to take turns: {names}.")).unwrap_or_default();
     let change = format!("{} v{} with the content of v{to}", qualified(release), release.version);
-    format!("Replace {change} on {machines}?{}{old}", rollout_warning(release))
+    format!("Replace {change} on {machines}?{}", rollout_warning(release))
 }
 
 async fn send(session: Session, user: UserId, shown: ReleaseOut, to: u64, alone: bool) {

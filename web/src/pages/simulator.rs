@@ -22,7 +22,7 @@ use crate::session::Session;
 /// The Simulator view. The URL fragment holds its settings.
 #[component]
 pub fn Simulator(session: Session) -> impl IntoView {
-    let is_visible = memo(move || session.view().place == Tab::Simulator);
+    let is_visible = memo(move || session.tab() == Tab::Simulator);
     // Keep the run when the user navigates away and back.
     let params = RwSignal::new(session.address.with(|address| SimulationParams::at(address)));
     let player = Player::new(Simulation::new(params.get_untracked()), is_visible.into(), AtEnd::Again(Duration::MAX));

@@ -22,7 +22,7 @@ use web_sys::HtmlInputElement;
 use crate::components::dropdown::Choice;
 use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::Controls;
-use crate::components::reactive::{Content, click, dynamic, effect, flag, memo, text};
+use crate::components::reactive::{click, dynamic, effect, flag, memo, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::requests::Throttle;
 use crate::pages::time::history::History;
@@ -40,7 +40,7 @@ const MAX_FILES: usize = 50;
 
 #[component]
 pub fn Time(session: Session) -> impl IntoView {
-    let is_visible = memo(move || session.view().place == Tab::Time);
+    let is_visible = memo(move || session.tab() == Tab::Time);
     let history = History::new(session, is_visible.into());
     let controls = history.player.controls;
     let last_view = StoredValue::new(None);
@@ -88,7 +88,7 @@ pub fn Time(session: Session) -> impl IntoView {
                 has_bytes=true
                 file=Signal::derive(move || history.file.get().parse().ok())
                 clock=clock
-                strip=Content::View(strip)
+                strip=strip
                 more=history.recording_controls().into_any()
                 chosen=history.peers
             />

@@ -419,7 +419,7 @@ impl Uploads {
 
 /// Returns whether the current view shows the uploads. Reactive.
 fn has_tray(session: Session) -> bool {
-    matches!(session.tab(), Some(Tab::Live | Tab::Files) | None)
+    matches!(session.tab(), Tab::Releases | Tab::Live | Tab::Files)
 }
 
 fn next_version(file: &FileOut) -> Target {

@@ -34,7 +34,6 @@ pub(crate) async fn roll_back(
 ) -> Result<PublishOut, RestError> {
     let path = action_path(&shown.id, "rollback", &shown.changed_at, now) + if alone { "&alone=true" } else { "" };
     let request = ApiRequest::new("POST", &path, user);
-    // A server of release 0.4.0 knows only this precondition.
     let request = request.with_header("if-match", format!("\"{}\"", shown.version));
     decode(&request.with_json(&RollbackIn { version }).send().await?).await
 }

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::client::known_chunks::KnownChunks;
 use crate::client::routes::{parameter, percent_encode};
-use crate::client::{Client, REQUEST_TIMEOUT};
+use crate::client::{Client, IDEMPOTENCY_KEY, REQUEST_TIMEOUT};
 use crate::error::ClientError;
 use crate::push_request::PushRequest;
 
@@ -39,8 +39,6 @@ const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long the first lane of an upload may take to report a refusal that has ended another lane.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-const IDEMPOTENCY_KEY: &str = "idempotency-key";
-
 /// Why content is uploaded.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Purpose<'a> {
@@ -48,15 +46,6 @@ pub(crate) enum Purpose<'a> {
     Publish(&'a str),
     DryRun,
     Set,
-}
-
-/// The outcome that the server reports for a push ID.
-#[derive(Debug)]
-pub(crate) enum CommitState {
-    Done(Box<PublishOut>),
-    InProgress,
-    /// None has taken effect on a host that remembers IDs. Those up to release 0.3.0 do not.
-    Absent,
 }
 
 /// The options of a rollback's request.
@@ -100,11 +89,7 @@ impl Client {
     /// Returns whether a machine in the roster deploys `name`.
     pub(crate) async fn is_deployed(&self, name: &QualifiedName) -> Result<bool, ClientError> {
         let path = format!("/machines?limit=1{}", parameter("deploys", Some(name)));
-        match self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await {
-            // Servers up to release 0.2.0 do not know the parameter.
-            Err(ClientError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. }) => Ok(false),
-            page => Ok(!page?.json::<Vec<IgnoredAny>>()?.is_empty()),
-        }
+        Ok(!self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json::<Vec<IgnoredAny>>()?.is_empty())
     }
 
     /// Returns a file's versions, newest first, for as long as `is_wanted` holds.
@@ -121,66 +106,51 @@ impl Client {
         self.list(&format!("/files/{}/history", percent_encode(id)), "").take(limit).try_collect().await
     }
 
-    /// Returns when the newest rollout that failed to replace a file's latest version began, if there is one.
-    pub(crate) async fn last_aborted(&self, id: &str) -> Result<Option<String>, ClientError> {
-        let path = format!("/files/{}/history?limit=1", percent_encode(id));
-        let latest: Vec<VersionOut> = match self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await {
-            Err(error) if error.is_not_found() => return Ok(None),
-            page => page?.json()?,
-        };
-        Ok(latest.into_iter().flat_map(|version| version.aborted).map(|rollout| rollout.started_at).max())
-    }
-
     /// Publishes the content of an earlier version, provided that `latest` is still the latest.
     pub(crate) async fn restore(
         &self,
         latest: &FileOut,
         version: u64,
         Restore { is_now, is_alone, if_changed_at }: Restore<'_>,
-        id: &str,
     ) -> Result<PublishOut, ClientError> {
         let query = parameter("now", is_now.then_some(true))
             + &parameter("alone", is_alone.then_some(true))
             + &parameter("if_changed_at", if_changed_at);
         let query = query.replacen('&', "?", 1);
-        let request = self.request(Method::POST, &format!("/files/{}/rollback{query}", percent_encode(&latest.id)));
-        let request = request.header(IF_MATCH, etag(latest)).header(IDEMPOTENCY_KEY, id).json(&RollbackIn { version });
-        self.exchange(request, STALL_TIMEOUT).await?.json()
+        let path = format!("/files/{}/rollback{query}", percent_encode(&latest.id));
+        let request = || self.request(Method::POST, &path).header(IF_MATCH, etag(latest)).json(&RollbackIn { version });
+        self.commit(request, STALL_TIMEOUT).await
     }
 
-    /// Returns `None` if the server is too old to plan a rollback.
-    pub(crate) async fn rollback_plan(&self, id: &str, goal: Goal) -> Result<Option<RollbackPlan>, ClientError> {
+    pub(crate) async fn rollback_plan(&self, id: &str, goal: Goal) -> Result<RollbackPlan, ClientError> {
         let query = match goal {
             Goal::Latest => String::new(),
             Goal::From(version) => format!("?from={version}"),
             Goal::To(version) => format!("?to={version}"),
         };
-        match self.fetch(Method::GET, &format!("/files/{}/rollback{query}", percent_encode(id)), STALL_TIMEOUT).await {
-            // An older server refuses an unknown method to a scoped token with 403.
-            Err(ClientError::Rejected { status: StatusCode::METHOD_NOT_ALLOWED | StatusCode::FORBIDDEN, .. }) => {
-                Ok(None)
-            }
-            Err(error) if lacks_route(&error) => Ok(None),
-            response => response?.json().map(Some),
-        }
+        self.fetch(Method::GET, &format!("/files/{}/rollback{query}", percent_encode(id)), STALL_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn publish_set(&self, set: &SetIn, id: &str) -> Result<PublishOut, ClientError> {
-        self.exchange(self.request(Method::POST, "/sets").header(IDEMPOTENCY_KEY, id).json(set), STALL_TIMEOUT)
-            .await?
-            .json()
+    pub(crate) async fn publish_set(&self, set: &SetIn) -> Result<PublishOut, ClientError> {
+        self.commit(|| self.request(Method::POST, "/sets").json(set), STALL_TIMEOUT).await
     }
 
-    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn, id: &str) -> Result<PublishOut, ClientError> {
-        let request = self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source)));
-        self.exchange(request.header(IDEMPOTENCY_KEY, id).json(body), CONTENT_TIMEOUT).await?.json()
+    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn) -> Result<PublishOut, ClientError> {
+        let path = format!("/files/{}/promote", percent_encode(source));
+        self.commit(|| self.request(Method::POST, &path).json(body), CONTENT_TIMEOUT).await
     }
 
-    pub(crate) async fn commit_state(&self, id: &str) -> Result<CommitState, ClientError> {
+    /// Publishes stored content at most once. All attempts have one key, under which the server remembers the outcome.
+    async fn commit(&self, build: impl Fn() -> RequestBuilder, limit: Duration) -> Result<PublishOut, ClientError> {
+        let key = new_commit_id()?;
+        self.send(|| build().header(IDEMPOTENCY_KEY, &key), limit).await?.json()
+    }
+
+    /// Returns what an upload with the key `id` has published, once the server has finished with it.
+    pub(crate) async fn outcome<T: DeserializeOwned>(&self, id: &str) -> Result<Option<T>, ClientError> {
         match self.fetch(Method::GET, &format!("/commits/{id}"), REQUEST_TIMEOUT).await {
-            Err(error) if error.is_not_found() || lacks_route(&error) => Ok(CommitState::Absent),
-            Err(error) if error.kind() == Some("key-at-work") => Ok(CommitState::InProgress),
-            response => response?.json().map(CommitState::Done),
+            Err(error) if error.is_not_found() || lacks_route(&error) => Ok(None),
+            response => response?.json().map(Some),
         }
     }
 
@@ -195,8 +165,9 @@ impl Client {
     /// # Errors
     /// Fails if the request fails, or the file has changed or does not exist.
     pub async fn delete_name(&self, name: &Name, latest: &FileOut) -> Result<(), ClientError> {
-        let request = self.request(Method::DELETE, &format!("/names/{}", encode(name))).header(IF_MATCH, etag(latest));
-        self.exchange(request, STALL_TIMEOUT).await.map(drop)
+        let request =
+            || self.request(Method::DELETE, &format!("/names/{}", encode(name))).header(IF_MATCH, etag(latest));
+        self.send(request, STALL_TIMEOUT).await.map(drop)
     }
 
     /// Uploads `body`, which the caller has checked for emptiness. Without `size_bytes`, it is a delta.
@@ -220,15 +191,16 @@ impl Client {
             Some(size_bytes) => request.header(CONTENT_LENGTH, size_bytes),
             None => request.header(CONTENT_TYPE, delta_upload::MEDIA_TYPE),
         };
+        let upload = async |request| self.attempt(self.finish(request)?, Duration::MAX).await;
         if lanes.is_empty() {
-            return self.exchange(request.body(body), Duration::MAX).await?.json();
+            return upload(request.body(body)).await?.json();
         }
 
         let id = new_commit_id()?;
-        let first = pin!(self.exchange(request.header(LANE_HEADER, format!("{id}/0")).body(body), Duration::MAX));
+        let first = pin!(upload(request.header(LANE_HEADER, format!("{id}/0")).body(body)));
         let others = lanes.into_iter().zip(1..).map(|(body, number): (Body, usize)| {
             let lane = self.request(Method::PUT, &path).header(CONTENT_TYPE, delta_upload::MEDIA_TYPE);
-            self.exchange(lane.header(LANE_HEADER, format!("{id}/{number}")).body(body), Duration::MAX)
+            upload(lane.header(LANE_HEADER, format!("{id}/{number}")).body(body))
         });
         match select(first, try_join_all(others)).await {
             Either::Left((response, _others)) => response?.json(),
@@ -247,8 +219,7 @@ impl Client {
         self.endpoint.place.is_localhost()
     }
 
-    /// Fails if the server would refuse content with this `hash`, or new content. Servers up to release 0.3.0 cannot
-    /// tell.
+    /// Fails if the server would refuse content with this `hash`, or new content.
     pub(crate) async fn check(
         &self,
         name: &Name,
@@ -256,8 +227,12 @@ impl Client {
         hash: Option<ContentHash>,
     ) -> Result<(), ClientError> {
         let query = hash.map(|hash| format!("content_hash={hash}")).unwrap_or_default();
-        let request = self.push_request(Method::POST, &format!("/checks/{}?{query}", encode(name)), push);
-        match self.exchange(request.header(CONTENT_LENGTH, 0), STALL_TIMEOUT).await {
+        let path = format!("/checks/{}?{query}", encode(name));
+        // A check changes nothing, and the key only marks it as safe to repeat.
+        let key = new_commit_id()?;
+        let request =
+            || self.push_request(Method::POST, &path, push).header(CONTENT_LENGTH, 0).header(IDEMPOTENCY_KEY, &key);
+        match self.send(request, STALL_TIMEOUT).await {
             Err(error) if lacks_route(&error) => Ok(()),
             checked => checked.map(drop),
         }
@@ -265,7 +240,6 @@ impl Client {
 
     /// Starts a request with the conditions of `push`. `path` includes the start of a query.
     fn push_request(&self, method: Method, path: &str, push: &PushRequest) -> RequestBuilder {
-        // Release 0.2.0 rejects these parameters, so they are sent only if they are needed.
         let now = parameter("now", push.is_immediate.then_some(true));
         let message = parameter("message", push.message.as_ref());
         let readers = parameter("readers", push.readers.as_ref());
@@ -279,7 +253,6 @@ impl Client {
 
     /// Returns the chunks that a delta upload to `name` may refer to.
     pub(crate) async fn known_chunks(&self, name: &Name) -> Result<KnownChunks, ClientError> {
-        // Servers up to release 0.5.0 ignore the query.
         let path = format!("/chunks/{}?ordered=true", encode(name));
         let response = self.fetch(Method::GET, &path, STALL_TIMEOUT).await?;
         Ok(KnownChunks::new(&response.headers, &response.body))
@@ -289,7 +262,7 @@ impl Client {
     pub(crate) async fn checksums(&self, name: &Name, chunks: &[u32]) -> Option<Vec<Checksums>> {
         let numbers: Vec<_> = chunks.iter().map(u32::to_string).collect();
         let path = format!("/checksums/{}?chunks={}", encode(name), numbers.join(","));
-        Checksums::decode(&self.fetch(Method::GET, &path, STALL_TIMEOUT).await.ok()?.body)
+        Checksums::decode(&self.once().fetch(Method::GET, &path, STALL_TIMEOUT).await.ok()?.body)
     }
 
     /// Starts downloading a version at `offset`. Returns the response and the offset at which it begins, which is 0 if
@@ -301,13 +274,13 @@ impl Client {
         if offset > 0 {
             request = request.header(RANGE, format!("bytes={offset}-"));
         }
-        let response = timeout(STALL_TIMEOUT, self.send(request)).await;
+        let response = timeout(STALL_TIMEOUT, self.open(self.finish(request)?)).await;
         let response = response.map_err(|_elapsed| ClientError::Timeout(STALL_TIMEOUT))??;
         let start = if response.status() == StatusCode::PARTIAL_CONTENT { offset } else { 0 };
         Ok((response, start))
     }
 
-    pub(crate) async fn next_chunk(&self, response: &mut Response) -> Result<Option<axum::body::Bytes>, ClientError> {
+    pub(crate) async fn next_chunk(&self, response: &mut Response) -> Result<Option<bytes::Bytes>, ClientError> {
         let chunk = timeout(STALL_TIMEOUT, response.chunk()).await;
         let chunk = chunk.map_err(|_elapsed| ClientError::Timeout(STALL_TIMEOUT))?;
         chunk.map_err(|error| ClientError::from_transport(&error, &self.endpoint))
@@ -321,11 +294,9 @@ pub(crate) fn new_commit_id() -> Result<String, ClientError> {
     Ok(format!("{:032x}", u128::from_le_bytes(bytes)))
 }
 
-/// Returns whether the server is too old for a route, or a proxy passes only the routes that it knows.
+/// Returns whether a proxy has refused a request, because it passes only the routes that it knows.
 fn lacks_route(error: &ClientError) -> bool {
-    matches!(error, ClientError::Rejected { .. })
-        && !error.is_transient()
-        && matches!(error.kind(), None | Some("no-such-page"))
+    matches!(error, ClientError::Rejected { kind: None, .. }) && !error.is_transient()
 }
 
 /// Keeps the slashes, because some proxies reject `%2F`.

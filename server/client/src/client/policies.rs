@@ -12,9 +12,7 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use shared::ids::UserId;
 use shared::wire::accounts::UserOut;
-use shared::wire::identity::IdentityOut;
 use shared::wire::labels::Labels;
-use shared::wire::rest::FileOut;
 
 use crate::client::names::encode;
 use crate::client::routes::percent_encode;
@@ -29,31 +27,21 @@ pub(crate) enum Polled {
     Missing,
 }
 
-/// A name and its file, if it has one. Servers of Grapevine 0.3.0 know only the policies of files.
-#[derive(Clone, Copy)]
-pub(crate) struct Holder<'a>(pub(crate) &'a Name, pub(crate) Option<&'a FileOut>);
-
-impl Holder<'_> {
-    fn path(self) -> String {
-        self.1.map_or_else(|| format!("/policies/{}", encode(self.0)), |file| path(&file.id, "policy"))
-    }
-}
-
 impl Client {
     pub async fn policy(&self, id: &str) -> Result<Option<Policy>, ClientError> {
         self.optional(&path(id, "policy")).await
     }
 
-    pub(crate) async fn policy_of(&self, holder: Holder<'_>) -> Result<Option<Policy>, ClientError> {
-        self.optional(&holder.path()).await
+    pub(crate) async fn policy_of(&self, name: &Name) -> Result<Option<Policy>, ClientError> {
+        self.optional(&policy_path(name)).await
     }
 
-    pub(crate) async fn set_policy(&self, holder: Holder<'_>, policy: &Policy) -> Result<Policy, ClientError> {
-        self.exchange(self.request(Method::PUT, &holder.path()).json(policy), REQUEST_TIMEOUT).await?.json()
+    pub(crate) async fn set_policy(&self, name: &Name, policy: &Policy) -> Result<Policy, ClientError> {
+        self.send(|| self.request(Method::PUT, &policy_path(name)).json(policy), REQUEST_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn clear_policy(&self, holder: Holder<'_>) -> Result<(), ClientError> {
-        self.fetch(Method::DELETE, &holder.path(), REQUEST_TIMEOUT).await.map(drop)
+    pub(crate) async fn clear_policy(&self, name: &Name) -> Result<(), ClientError> {
+        self.fetch(Method::DELETE, &policy_path(name), REQUEST_TIMEOUT).await.map(drop)
     }
 
     pub(crate) async fn has_user(&self, user: &UserId) -> Result<bool, ClientError> {
@@ -65,20 +53,21 @@ impl Client {
         self.optional(&path(id, "stages")).await
     }
 
-    /// Waits up to `wait` for a file's rollout to differ from the one tagged `known`. Without a tag, and on servers of
-    /// release 0.3.0, returns at once.
+    /// Waits up to `wait` for a file's rollout to differ from the one tagged `known`. Without a tag, returns at once.
     pub(crate) async fn poll_stages(
         &self,
         id: &str,
         known: Option<&HeaderValue>,
         wait: Duration,
     ) -> Result<Polled, ClientError> {
-        let mut request = self.request(Method::GET, &path(id, "stages"));
-        if let Some(known) = known {
-            let rest = format!("stages?wait={}ms", wait.as_micros().div_ceil(1000));
-            request = self.request(Method::GET, &path(id, &rest)).header(IF_NONE_MATCH, known);
-        }
-        match self.exchange(request, REQUEST_TIMEOUT + wait).await {
+        let request = || match known {
+            Some(known) => {
+                let rest = format!("stages?wait={}", self.poll_time(wait));
+                self.request(Method::GET, &path(id, &rest)).header(IF_NONE_MATCH, known)
+            }
+            None => self.request(Method::GET, &path(id, "stages")),
+        };
+        match self.send(request, REQUEST_TIMEOUT + wait).await {
             Ok(response) => Ok(Polled::Changed(response.json()?, response.headers.get(ETAG).cloned())),
             Err(ClientError::Rejected { status: StatusCode::NOT_MODIFIED, .. }) => Ok(Polled::Unchanged),
             Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(Polled::Missing),
@@ -86,12 +75,9 @@ impl Client {
         }
     }
 
-    /// Returns the deployed names, or none for a server that lacks the route.
+    /// Returns the deployed names.
     pub(crate) async fn releases(&self) -> Result<Vec<ReleaseOut>, ClientError> {
-        match self.list("/releases", "").try_collect().await {
-            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(Vec::new()),
-            listed => listed,
-        }
+        self.list("/releases", "").try_collect().await
     }
 
     pub(crate) async fn release(&self, id: &str) -> Result<Option<ReleaseOut>, ClientError> {
@@ -103,22 +89,24 @@ impl Client {
         Ok(self.release(id).await?.and_then(|release| release.readers))
     }
 
-    /// Returns whether the server belongs to a cluster and knows confidential names.
     pub(crate) async fn has_cluster(&self) -> Result<bool, ClientError> {
-        Ok(self.optional::<IdentityOut>("/me").await?.is_some_and(|identity| identity.cluster.is_some()))
+        Ok(self.me().await?.cluster.is_some())
     }
 
     pub(crate) async fn control_stages(&self, id: &str, action: &str) -> Result<StagesOut, ClientError> {
         self.fetch(Method::POST, &path(id, &format!("stages/{action}")), REQUEST_TIMEOUT).await?.json()
     }
 
-    /// Also returns `None` for a server of release 0.2.0, which lacks the route.
     async fn optional<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, ClientError> {
         match self.fetch(Method::GET, path, REQUEST_TIMEOUT).await {
             Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             response => response?.json().map(Some),
         }
     }
+}
+
+fn policy_path(name: &Name) -> String {
+    format!("/policies/{}", encode(name))
 }
 
 fn path(id: &str, rest: &str) -> String {

@@ -27,9 +27,9 @@ const REPUBLISH_TIMEOUT: Duration = Duration::from_mins(10);
 pub struct RolloutQuery {
     /// Defaults to the latest version.
     pub version: Option<u64>,
-    /// How long to wait for the delivery to complete or be superseded.
+    /// How long to wait for the delivery to complete or be superseded, unless the client's wait ends earlier.
     pub wait: Option<Duration>,
-    /// Whether a legacy machine with a full copy counts as done.
+    /// Whether the `legacy` machines are skipped.
     pub accept_legacy: bool,
 }
 
@@ -44,8 +44,8 @@ impl Client {
     /// # Errors
     /// Fails if the request fails or the file does not exist.
     pub async fn trace(&self, id: &str) -> Result<String, ClientError> {
-        // Request `/way` because 0.1.0 servers have no `/trace` route.
-        let response = self.fetch(Method::GET, &format!("/files/{}/way", percent_encode(id)), REQUEST_TIMEOUT).await?;
+        let response =
+            self.fetch(Method::GET, &format!("/files/{}/trace", percent_encode(id)), REQUEST_TIMEOUT).await?;
         Ok(String::from_utf8_lossy(&response.body).into_owned())
     }
 
@@ -90,11 +90,11 @@ impl Client {
 
     pub(crate) async fn set_hold(&self, id: PeerId, hold: Option<&HoldIn>) -> Result<MachineOut, ClientError> {
         let path = format!("/machines/{id}/hold");
-        let request = match hold {
+        let request = || match hold {
             Some(hold) => self.request(Method::PUT, &path).json(hold),
             None => self.request(Method::DELETE, &path),
         };
-        self.exchange(request, REQUEST_TIMEOUT).await?.json()
+        self.send(request, REQUEST_TIMEOUT).await?.json()
     }
 
     /// Returns the delivery counts of all visible files, newest first, optionally only those called exactly `name`.
@@ -110,9 +110,11 @@ impl Client {
         let RolloutQuery { version, wait, accept_legacy } = query;
         let limit = REQUEST_TIMEOUT.saturating_add(wait.unwrap_or_default());
         let (id, version) = (percent_encode(id), parameter("version", version));
-        let wait = parameter("wait", wait.map(|wait| format!("{}ms", wait.as_micros().div_ceil(1000))));
-        let path = format!("/files/{id}/rollout?accept_legacy={accept_legacy}{version}{wait}");
-        self.fetch(Method::GET, &path, limit).await?.json()
+        let request = || {
+            let wait = parameter("wait", wait.map(|wait| self.poll_time(wait)));
+            self.request(Method::GET, &format!("/files/{id}/rollout?accept_legacy={accept_legacy}{version}{wait}"))
+        };
+        self.send(request, limit).await?.json()
     }
 }
 

@@ -18,13 +18,13 @@ impl Client {
 
     pub(crate) async fn service(&self, name: &str) -> Result<ServiceStatus, ClientError> {
         let path = format!("/services/{}", percent_encode(name));
-        self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json().map(ServiceStatus::with_facts)
+        self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json()
     }
 
     /// Not safe to repeat: machines that have restarted would do so again.
     pub async fn restart(&self, name: &str, is_now: bool) -> Result<ServiceStatus, ClientError> {
         let path = format!("/services/{}/restart{}", percent_encode(name), if is_now { "?now=true" } else { "" });
-        self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json().map(ServiceStatus::with_facts)
+        self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json()
     }
 
     pub(crate) async fn roster_entry(&self, id: PeerId) -> Result<MachineOut, ClientError> {

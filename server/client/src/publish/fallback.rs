@@ -13,7 +13,7 @@ enum Feature {
     Lanes,
     Patches,
     KnownChunks,
-    /// The records that release 0.2.0 lacks.
+    /// The records that rely on the client's cache instead of a hash of all the content.
     Extensions,
 }
 
@@ -23,7 +23,7 @@ impl Fallback {
         // The old data is gone, for example because of a concurrent push. If this was a refusal instead, the next check
         // repeats it before anything is uploaded.
         let is_conflict = error.kind() == Some("conflict");
-        // An older host behind the same address has answered, or the cache was wrong.
+        // A proxy has refused the request, or the cache was wrong.
         let is_malformed = matches!(error, ClientError::Rejected { status: StatusCode::BAD_REQUEST, .. });
 
         let feature = if is_malformed && attempt.has_lanes {

@@ -36,7 +36,7 @@ impl Session {
     pub async fn address(self, name: Name, access: Access) -> Result<(Self, Name), PublishError> {
         let Ok(qualified) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
         let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
-        match self.retry().run(async || self.client.named(&name).await).await {
+        match self.client.named(&name).await {
             Ok(Some(_)) => return Ok((self, name)),
             Ok(None) => {}
             Err(error) if self.client.lacks_user(&error).await => return owner.require(qualified, access).await,
@@ -44,7 +44,7 @@ impl Session {
         }
 
         let anonymous = self.client.acting_for(None);
-        let me = self.retry().run(async || anonymous.me().await).await?;
+        let me = anonymous.me().await?;
         let actor = me.user.and_then(|user| user.parse().ok());
         let Some(user) = self.client.user().or(actor.as_ref()).cloned() else { return Ok((self, name)) };
         let is_own = qualified.owner == user;
@@ -104,12 +104,12 @@ impl Session {
         if self.client.user().is_some() || self.file(name).await?.is_some() {
             return Ok(self);
         }
-        let me = self.retry().run(async || self.client.me().await).await?;
+        let me = self.client.me().await?;
         if !me.authenticated || me.role != UserRole::Admin {
             return Ok(self);
         }
-        let files = self.retry().run(async || self.client.deliveries(Some(name.as_str())).await).await?;
-        let machines = self.retry().run(async || self.client.roster().await).await?;
+        let files = self.client.deliveries(Some(name.as_str())).await?;
+        let machines = self.client.roster().await?;
         let deployed = machines.iter().flat_map(|it| &it.deployments).filter_map(|it| it.name.parse().ok());
         let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.owner);
         let owners: BTreeSet<_> = files.iter().filter_map(|file| file.owner_id.parse().ok()).chain(deployed).collect();
@@ -132,15 +132,15 @@ impl Session {
     /// no machine would notice the new one. `--user` with the admin's own name confirms it.
     pub(super) async fn refuse_second_name(&self, name: &Name) -> Result<(), PublishError> {
         let anonymous = self.client.acting_for(None);
-        let me = self.retry().run(async || anonymous.me().await).await?;
+        let me = anonymous.me().await?;
         let Some(admin) = me.user.and_then(|user| user.parse().ok()) else { return Ok(()) };
         if !me.authenticated || me.role != UserRole::Admin || self.client.user().is_some_and(|user| *user != admin) {
             return Ok(());
         }
-        let files = self.retry().run(async || anonymous.deliveries(Some(name.as_str())).await).await?;
+        let files = anonymous.deliveries(Some(name.as_str())).await?;
         let others: BTreeSet<_> = files.iter().map(|file| format!("{}/{name}", file.owner_id)).collect();
         let own = QualifiedName { owner: admin, name: name.clone() };
-        if others.is_empty() || self.retry().run(async || self.client.is_deployed(&own).await).await? {
+        if others.is_empty() || self.client.is_deployed(&own).await? {
             return Ok(());
         }
         let others = others.into_iter().take(MAX_SUGGESTIONS).collect::<Vec<_>>().join(" or ");
@@ -156,8 +156,8 @@ impl Session {
 
     /// Returns whether `name`, whose owner this session acts for, exists or, if it need not, is deployed.
     async fn knows(&self, name: &QualifiedName, access: Access) -> Result<bool, ClientError> {
-        let exists = self.retry().run(async || self.client.named(&name.name).await).await?.is_some();
-        let is_deployed = async { self.retry().run(async || self.client.is_deployed(name).await).await };
+        let exists = self.client.named(&name.name).await?.is_some();
+        let is_deployed = async { self.client.is_deployed(name).await };
         if matches!(access, Access::Existing | Access::Delete) {
             Ok(exists)
         } else {

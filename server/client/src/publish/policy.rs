@@ -4,24 +4,20 @@ use grapevine_base::names::Name;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesOut;
-use reqwest::StatusCode;
 use shared::wire::rest::FileOut;
 
-use crate::client::policies::Holder;
-use crate::error::ClientError;
 use crate::publish::Session;
 use crate::publish::error::PublishError;
 
 impl Session {
     /// Returns `None` if the name has no policy.
     pub async fn policy(&self, name: &Name) -> Result<Option<Policy>, PublishError> {
-        let file = self.file(name).await?;
-        Ok(self.retry().run(async || self.client.policy_of(Holder(name, file.as_ref())).await).await?)
+        Ok(self.client.policy_of(name).await?)
     }
 
-    /// Returns a name's readers and machines, unless the server is too old.
+    /// Returns a name's readers and machines.
     pub async fn release(&self, file: &FileOut) -> Result<Option<ReleaseOut>, PublishError> {
-        Ok(self.retry().run(async || self.client.release(&file.id).await).await?)
+        Ok(self.client.release(&file.id).await?)
     }
 
     /// Sets or clears a name's policy, and returns it as it is stored.
@@ -29,18 +25,10 @@ impl Session {
     /// # Errors
     /// Fails if a request fails or the policy is invalid.
     pub async fn set_policy(&self, name: &Name, policy: Option<Policy>) -> Result<Option<Policy>, PublishError> {
-        let file = self.file(name).await?;
-        let holder = Holder(name, file.as_ref());
-        let set = async || match &policy {
-            Some(policy) => self.client.set_policy(holder, policy).await.map(Some),
-            None => self.client.clear_policy(holder).await.map(|()| None),
-        };
-        match self.retry().run(set).await {
-            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) if file.is_none() => Err(
-                PublishError::Refused(format!("this server needs a version of {name} for a policy; push one first")),
-            ),
-            stored => Ok(stored?),
-        }
+        Ok(match policy {
+            Some(policy) => Some(self.client.set_policy(name, &policy).await?),
+            None => self.client.clear_policy(name).await.map(|()| None)?,
+        })
     }
 
     /// Sends `pause`, `resume`, `abort` or `abort?now=true`, only once: a repeated `resume` could pass a further pause.
@@ -55,6 +43,6 @@ impl Session {
 
     /// Returns the name's latest version, if it has one.
     pub async fn file(&self, name: &Name) -> Result<Option<FileOut>, PublishError> {
-        Ok(self.retry().run(async || self.client.named(name).await).await?)
+        Ok(self.client.named(name).await?)
     }
 }

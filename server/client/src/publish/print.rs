@@ -51,11 +51,7 @@ pub fn publication(
 /// Prints the counts, the expected machines that are not done, and those that are skipped although they run a version or
 /// may have a mistyped name.
 pub fn delivery(delivery: &DeliveryOut, out: &mut impl Write) -> io::Result<()> {
-    // Servers up to Grapevine 0.4.0 send no cause.
-    let is_mistyped = |machine: &DeliveryMachine| match machine.skipped {
-        Some(cause) => cause == SkipCause::UnknownName,
-        None => machine.detail.starts_with("deploys a name that has not been published"),
-    };
+    let is_mistyped = |machine: &DeliveryMachine| machine.skipped == Some(SkipCause::UnknownName);
     let is_open = |machine: &DeliveryMachine| match machine.state {
         RolloutState::Done => false,
         RolloutState::Skipped => machine.current_version.is_some() || is_mistyped(machine),

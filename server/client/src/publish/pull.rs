@@ -67,7 +67,7 @@ impl Session {
         if is_stream {
             return Ok((file, Pulled::Stream(content)));
         }
-        let is_confidential = self.retry().run(async || self.client.readers(&file.id).await).await?.is_some();
+        let is_confidential = self.client.readers(&file.id).await?.is_some();
         Ok((file, Pulled::Saved(save(content, destination, inner_name, is_confidential, stop).await?)))
     }
 
@@ -75,7 +75,7 @@ impl Session {
     async fn download(&self, file: &FileOut, temp: &mut File, dir: &Path) -> Result<(), PublishError> {
         let mut hasher = blake3::Hasher::new();
         let mut progress = Progress::new("downloading");
-        let mut retry = self.retry();
+        let mut retry = self.client.retry();
         while hasher.count() < file.size_bytes {
             let (mut response, start) = match self.client.download(file, hasher.count()).await {
                 Ok(started) => started,
@@ -99,7 +99,7 @@ impl Session {
                     Err(error) => {
                         // A resumed download that has advanced gets a new budget.
                         if start > 0 && hasher.count() > start {
-                            retry = self.retry();
+                            retry = self.client.retry();
                         }
                         break retry.pause(error).await?;
                     }

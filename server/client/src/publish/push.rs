@@ -32,14 +32,13 @@ use crate::error::ClientError;
 use crate::progress::Progress;
 use crate::publish::body::{self, Upload};
 use crate::publish::cache::Cache;
-use crate::publish::commit::Commit;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::fallback::Fallback;
-use crate::publish::retry::Retry;
 use crate::publish::secrets::public_warnings;
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
+use crate::retry::Retry;
 
 /// The path that means standard input or output.
 pub const STDIO: &str = "-";
@@ -83,22 +82,10 @@ impl Session {
         let prepared = self.prepare(request).await?;
         let readers = prepared.request.readers.as_ref();
         let former_readers = match &prepared.before {
-            Some(before) if readers.is_some() => {
-                self.retry().run(async || self.client.readers(&before.id).await).await?
-            }
+            Some(before) if readers.is_some() => self.client.readers(&before.id).await?,
             _ => None,
         };
-        let mut commit = Commit::new(self, &prepared.name, prepared.before.as_ref()).await?;
-        commit.readers = readers;
-        let recover = async |error, retry: &mut Retry, sent: Sent| {
-            let hash = async || match sent.hash {
-                _ if !sent.is_complete => Ok(None),
-                Some(hash) => Ok(Some(hash.to_string())),
-                None => Ok(Some(hash_source(&prepared.source).await?.to_string())),
-            };
-            commit.recover(error, retry, hash).await
-        };
-        match self.send(&prepared, Purpose::Publish(&commit.id), recover).await {
+        match self.send::<PublishOut>(&prepared, Purpose::Publish(&new_commit_id()?)).await {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
                 self.warn_about_readers(&prepared, Some(&published.file)).await;
@@ -111,7 +98,7 @@ impl Session {
             }
             Ok(_) => Err(PublishError::Corrupted),
             Err(PublishError::Client(ClientError::Rejected { status: StatusCode::PRECONDITION_FAILED, .. })) => {
-                let latest = self.retry().run(async || self.client.named(&prepared.name).await).await?;
+                let latest = self.client.named(&prepared.name).await?;
                 Err(unexpected_version(&prepared, latest.map_or(0, |latest| latest.version)))
             }
             Err(error) => Err(error),
@@ -140,39 +127,26 @@ impl Session {
                 set.members.push(session.upload_member(prepared).await?);
             }
 
-            match self.commit_set(&set).await {
+            match self.client.publish_set(&set).await {
                 // A simultaneous push has replaced some of the uploads, but not the one that decides between them.
-                Err(PublishError::Client(
-                    error @ ClientError::Rejected { status: StatusCode::FAILED_DEPENDENCY, .. },
-                )) if repeats_left > 0 => {
+                Err(error @ ClientError::Rejected { status: StatusCode::FAILED_DEPENDENCY, .. })
+                    if repeats_left > 0 =>
+                {
                     repeats_left -= 1;
-                    self.retry().back_off(error).await?;
+                    self.client.retry().back_off(error).await?;
                 }
-                result => return result,
+                result => return Ok(result?),
             }
         }
     }
 
     async fn upload_member(&self, prepared: &Prepared) -> Result<MemberIn, PublishError> {
-        let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
-        let (member, hash): (MemberIn, _) = self.send(prepared, Purpose::Set, recover).await?;
+        let (member, hash): (MemberIn, _) = self.send(prepared, Purpose::Set).await?;
         if hash.is_some_and(|it| it.to_string() != member.content_hash) {
             return Err(PublishError::Corrupted);
         }
         self.warn_about_readers(prepared, prepared.before.as_ref()).await;
         Ok(MemberIn { if_version: prepared.request.if_version, ..member })
-    }
-
-    async fn commit_set(&self, set: &SetIn) -> Result<PublishOut, PublishError> {
-        let id = new_commit_id()?;
-        let mut retry = self.retry();
-        loop {
-            match self.client.publish_set(set, &id).await {
-                Ok(published) => return Ok(published),
-                Err(error) if error.kind() == Some("key-at-work") => retry.back_off(error).await?,
-                Err(error) => retry.pause(error).await?,
-            }
-        }
     }
 
     /// Uploads the source, and returns its differences from the latest version instead of publishing it.
@@ -182,8 +156,7 @@ impl Session {
         if prepared.request.if_version.is_some_and(|expected| expected != latest) {
             return Err(unexpected_version(&prepared, latest));
         }
-        let recover = async |error, retry: &mut Retry, _sent| Ok(retry.pause(error).await.map(|()| None)?);
-        let (diff, _hash) = self.send(&prepared, Purpose::DryRun, recover).await?;
+        let (diff, _hash) = self.send(&prepared, Purpose::DryRun).await?;
         self.warn_about_readers(&prepared, prepared.before.as_ref()).await;
         Ok((prepared.name, diff))
     }
@@ -203,7 +176,7 @@ impl Session {
         let scanned = request.clone();
         let (source, spooled) = spawn_blocking(move || scan(scanned)).await??;
         // This also reports a wrong URL or token before the upload.
-        let before = self.retry().run(async || self.client.named(&name).await).await?;
+        let before = self.client.named(&name).await?;
         match &before {
             Some(_) if request.allow_kind_change => {}
             Some(before) => refuse_kind_change(before, &source)?,
@@ -224,9 +197,8 @@ impl Session {
         &self,
         prepared: &Prepared,
         purpose: Purpose<'_>,
-        recover: impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
-        let sent = self.send_once(prepared, purpose, &recover).await;
+        let sent = self.send_once(prepared, purpose).await;
         if !matches!(sent, Err(PublishError::Source(TreeError::Changed(_)))) {
             return sent;
         }
@@ -234,22 +206,21 @@ impl Session {
         spawn_blocking(move || source.compare_by_content().and_then(|()| source.check_unchanged()))
             .await?
             .map_err(PublishError::Source)?;
-        self.send_once(prepared, purpose, &recover).await
+        self.send_once(prepared, purpose).await
     }
 
-    /// Uploads until the server responds, or `recover` finds the result of a failed attempt.
+    /// Uploads until the server responds, or turns out to have committed an attempt whose response was lost.
     /// Also returns the content's hash, if it was computed.
     async fn send_once<T: DeserializeOwned>(
         &self,
         prepared: &Prepared,
         purpose: Purpose<'_>,
-        recover: &impl AsyncFn(ClientError, &mut Retry, Sent) -> Result<Option<T>, PublishError>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
         let Prepared { request, name, source, before, .. } = prepared;
         if let Some(setting) = &request.empty_readers {
             self.check_empty_readers(setting, name, before.as_ref(), source).await?;
         }
-        let mut retry = self.retry();
+        let mut retry = self.client.retry();
         let mut most_known = 0;
         let mut fallback = Fallback::default();
         let mut sent_bytes = 0;
@@ -260,8 +231,7 @@ impl Session {
                 if matches!(purpose, Purpose::Publish(_)) {
                     timed(&mut round_trip, self.check(prepared)).await?;
                 }
-                let list = async || self.client.known_chunks(name).await;
-                let mut known = timed(&mut round_trip, self.retry().run(list)).await?;
+                let mut known = timed(&mut round_trip, self.client.known_chunks(name)).await?;
                 known.has_lanes &= round_trip >= LONG_ROUND_TRIP && !self.client.is_local();
                 known.is_prefetched &= matches!(purpose, Purpose::Publish(_));
                 fallback.limit(&mut known);
@@ -271,7 +241,7 @@ impl Session {
             let count = known.as_ref().map_or(0, |known| known.count());
             // An upload that has advanced gets a new budget.
             if count > most_known {
-                retry = self.retry();
+                retry = self.client.retry();
                 most_known = count;
             }
             let (response, sent) = self.upload(prepared, purpose, delta).await?;
@@ -284,7 +254,7 @@ impl Session {
                     if let Some(known) = &known {
                         fallback.narrow(known);
                     }
-                    recover(error, &mut retry, sent).await?
+                    self.recover(error, purpose, &mut retry).await?
                 }
             };
             if let Some(result) = result {
@@ -294,9 +264,25 @@ impl Session {
         }
     }
 
+    /// Finds out what became of an upload that has failed with `error`. Returns `None` if another attempt is due.
+    async fn recover<T: DeserializeOwned>(
+        &self,
+        error: ClientError,
+        purpose: Purpose<'_>,
+        retry: &mut Retry,
+    ) -> Result<Option<T>, ClientError> {
+        if let Purpose::Publish(id) = purpose
+            && (error.is_transient() || error.is_commit_in_progress())
+            && let Some(published) = self.client.outcome(id).await?
+        {
+            return Ok(Some(published));
+        }
+        retry.pause(error).await.map(|()| None)
+    }
+
     /// Fails if the server would refuse the push.
     async fn check(&self, Prepared { request, name, source, .. }: &Prepared) -> Result<(), PublishError> {
-        let check = async |hash| self.retry().run(async || self.client.check(name, request, hash).await).await;
+        let check = async |hash| self.client.check(name, request, hash).await;
         match check(None).await {
             // The name or its open rollout may already have the content, which only reading all of it can show.
             Err(ClientError::Rejected { status: StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED, .. }) => {

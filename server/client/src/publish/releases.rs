@@ -17,7 +17,6 @@ use tracing::warn;
 
 use crate::deployed::Deployed;
 use crate::error::ClientError;
-use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::owner::Access;
 use crate::publish::{Session, fleet_preview, patch};
@@ -28,14 +27,13 @@ impl Session {
         let (session, name) = self.address(name, Access::Existing).await?;
         let id = match (session.latest(&name).await, name.as_str().parse::<QualifiedName>()) {
             (Err(unknown @ PublishError::Refused(_)), Ok(qualified)) => {
-                let files =
-                    session.retry().run(async || session.client.deliveries(Some(qualified.name.as_str())).await);
+                let files = session.client.deliveries(Some(qualified.name.as_str()));
                 // The name refers to the oldest of them.
                 files.await?.into_iter().rfind(|file| file.owner_id == qualified.owner.as_str()).ok_or(unknown)?.id
             }
             (latest, _) => latest?.id,
         };
-        Ok(session.retry().run(async || session.client.versions(&id, usize::MAX).await).await?)
+        Ok(session.client.versions(&id, usize::MAX).await?)
     }
 
     /// Returns the published names of a service, each as `OWNER/NAME`. It has none if there is no such service.
@@ -46,21 +44,21 @@ impl Session {
 
     /// Returns the version that the open staged rollout of a file would publish.
     pub async fn candidate_version(&self, id: &str) -> Option<u64> {
-        let stages = self.client.stages(id).await.ok()??;
+        let stages = self.client.once().stages(id).await.ok()??;
         stages.is_open().then_some(stages.version)
     }
 
     /// Returns the deployed names that the user may see or, with `is_all`, those of every owner.
     pub async fn deployed(&self, is_all: bool) -> Result<Deployed, PublishError> {
         let client = if is_all { self.client.acting_for(None) } else { self.client.clone() };
-        Ok(self.retry().run(async || Deployed::fetch(&client).await).await?)
+        Ok(Deployed::fetch(&client).await?)
     }
 
     /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
     /// Of several files with one name, the oldest is first.
     pub async fn list_all(&self, prefix: &str) -> Result<Vec<DeliveryOut>, PublishError> {
         let client = self.client.acting_for(None);
-        let mut files = self.retry().run(async || client.deliveries(None).await).await?;
+        let mut files = client.deliveries(None).await?;
         files.retain(|file| format!("{}/{}", file.owner_id, file.filename).starts_with(prefix));
         files.sort_by(|a, b| (&a.owner_id, &a.filename, &a.id).cmp(&(&b.owner_id, &b.filename, &b.id)));
         Ok(files)
@@ -72,7 +70,7 @@ impl Session {
         names: Vec<FileOut>,
         prefix: Option<&str>,
     ) -> Result<Vec<FileOut>, ClientError> {
-        let all: Vec<_> = self.retry().run(async || self.client.files(prefix).try_collect().await).await?;
+        let all: Vec<_> = self.client.files(prefix).try_collect().await?;
         let key = |file: &FileOut| (file.owner_id.clone(), nfc(&file.filename).into_owned());
         let mut by_name: HashMap<_, Vec<_>> = HashMap::new();
         for file in all.into_iter().rev() {
@@ -83,11 +81,10 @@ impl Session {
 
     pub async fn diff(&self, name: &Name, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, PublishError> {
         let latest = self.latest(name).await?;
-        match self.retry().run(async || self.client.diff(&latest.id, from, to).await).await {
-            Err(error) if error.is_not_found() => Err(PublishError::Refused(format!(
-                "{name} has no such version; see {}. `diff` needs a server of release 0.3.0 or later",
-                self.history_hint(name)
-            ))),
+        match self.client.diff(&latest.id, from, to).await {
+            Err(error) if error.is_not_found() => {
+                Err(PublishError::Refused(format!("{name} has no such version; see {}", self.history_hint(name))))
+            }
             diff => Ok(diff?),
         }
     }
@@ -95,7 +92,7 @@ impl Session {
     /// Returns the URL of the dashboard's page for `file`, if a machine deploys it. A failed request only costs the link.
     pub async fn page(&self, file: &FileOut) -> Option<String> {
         let name = format!("{}/{}", file.owner_id, file.filename);
-        let is_deployed = self.client.is_deployed(&name.parse().ok()?).await.ok()?;
+        let is_deployed = self.client.once().is_deployed(&name.parse().ok()?).await.ok()?;
         is_deployed.then(|| self.client.dashboard() + &page_of(&name))
     }
 
@@ -112,23 +109,15 @@ impl Session {
         if let Some(version) = version {
             file = reader.version(source, &file, version).await?;
         }
-        let before = self.retry().run(async || self.client.named(target).await).await?;
-        if before.is_none() {
+        if self.client.named(target).await?.is_none() {
             self.refuse_second_name(target).await?;
         }
-        let body = PromoteIn { target: target.to_string(), version, message };
-        let commit = Commit::new(self, target, before.as_ref()).await?;
-        match commit.run(&file.content_hash, async || self.client.promote(&file.id, &body, &commit.id).await).await {
-            Err(PublishError::Client(error)) if error.is_not_found() => {
-                let owner = &file.owner_id;
-                let remedy = if before.as_ref().is_some_and(|before| before.owner_id == *owner) {
-                    "the server is older than 0.3.0".to_owned()
-                } else {
-                    format!("{owner} must share it with the owner of {target}, on a server of 0.3.0 or later")
-                };
+        match self.client.promote(&file.id, &PromoteIn { target: target.to_string(), version, message }).await {
+            Err(error) if error.is_not_found() => {
+                let remedy = format!("{} must share it with the owner of {target}", file.owner_id);
                 Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")))
             }
-            promoted => promoted,
+            promoted => Ok(promoted?),
         }
     }
 }

@@ -2,8 +2,7 @@
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
-use grapevine_control::rollout::last_good::judge;
-use grapevine_control::rollout::rollback::{self, Candidate, Facts, Goal};
+use grapevine_control::rollout::rollback::Goal;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
 use reqwest::StatusCode;
@@ -12,12 +11,8 @@ use shared::wire::rest::FileOut;
 
 use crate::client::names::Restore;
 use crate::error::ClientError;
-use crate::publish::commit::Commit;
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
-
-/// Number of newest versions among which `rollback` looks for its default target.
-const MAX_DEPTH: usize = 500;
 
 /// A plan that changes, joins or reports something.
 #[derive(Debug)]
@@ -104,10 +99,7 @@ impl Session {
             self.version(name, &latest, version).await?;
         }
 
-        let mut plan = match self.retry().run(async || self.client.rollback_plan(&latest.id, goal).await).await? {
-            Some(plan) => plan,
-            None => self.plan_for_older_server(&latest, goal).await?,
-        };
+        let mut plan = self.client.rollback_plan(&latest.id, goal).await?;
         if plan.latest != latest.version {
             latest = self.version(name, &latest, plan.latest).await?;
         }
@@ -157,7 +149,7 @@ impl Session {
         for member in plan.with.iter().filter(|_| plan.action == RollbackAction::Join) {
             let Ok(QualifiedName { owner, name }) = member.name.parse() else { continue };
             let client = self.client.acting_for(Some(owner));
-            let file = self.retry().run(async || client.named(&name).await).await?;
+            let file = client.named(&name).await?;
             joined.extend(file.map(|file| unchanged(file, Vec::new())));
         }
         // A request without `now` would end the hurry of an earlier one.
@@ -166,42 +158,11 @@ impl Session {
         }
 
         let target = self.version(name, latest, plan.version()).await?;
-        if !is_now && let Ok(Some(note)) = self.unpaced(latest, &target).await {
-            warn(&note);
-        }
-
-        let commit = Commit::new(self, name, Some(latest)).await?;
         let options =
             Restore { is_now, is_alone: matches!(goal, Goal::To(_)), if_changed_at: plan.changed_at.as_deref() };
-        let restore = async || self.client.restore(latest, target.version, options, &commit.id).await;
-        let mut published = commit.run(&target.content_hash, restore).await?;
+        let mut published = self.client.restore(latest, target.version, options).await?;
         published.with.extend(joined);
         Ok(published)
-    }
-
-    /// Servers up to Grapevine 0.6.0 do not say whether a rollback has finished, so only `--from` joins one.
-    async fn plan_for_older_server(&self, latest: &FileOut, goal: Goal) -> Result<RollbackPlan, PublishError> {
-        let mut history = self.retry().run(async || self.client.versions(&latest.id, MAX_DEPTH).await).await?;
-        history.retain(|version| version.file.version <= latest.version);
-        // Servers up to Grapevine 0.3.0 give none.
-        if history.iter().all(|version| version.last_good.is_none()) {
-            judge(&mut history, |_| 0);
-        }
-
-        let stages = self.retry().run(async || self.client.stages(&latest.id).await).await?;
-        let candidate = match stages.filter(|it| it.would_replace(latest.version)) {
-            Some(stages) if stages.is_open() => Candidate::Open,
-            Some(_) => Candidate::Aborted,
-            None => Candidate::None,
-        };
-        let mut plan =
-            rollback::plan(Facts { history: &history, candidate, is_reverting: false, is_spreading: false }, goal);
-        if plan.action == RollbackAction::Discard
-            && let Ok(Some(release)) = self.client.release(&latest.id).await
-        {
-            plan.with = release.note.with.iter().map(RollbackMember::before).collect();
-        }
-        Ok(plan)
     }
 
     /// Lists the commands for a service's names. It chooses none, because a name may belong to many other services.
@@ -212,15 +173,5 @@ impl Session {
         let commands = names.map(|it| Hint::for_name("rollback", it.owner.as_str(), it.name.as_str()).to_string());
         let commands = commands.reduce(|earlier, next| format!("{earlier} or {next}"))?;
         Some(PublishError::Refused(format!("{name} is a service; to roll back one of its artifacts, run {commands}")))
-    }
-
-    /// Names the machines that would deploy `target` without waiting for a turn.
-    async fn unpaced(&self, latest: &FileOut, target: &FileOut) -> Result<Option<String>, PublishError> {
-        if target.content_hash == latest.content_hash {
-            return Ok(None);
-        }
-        let release = self.client.release(&latest.id).await?;
-        let names = release.map(|release| release.unpaced).filter(|names| !names.is_empty());
-        Ok(names.map(|names| format!("too old to take turns, so they restart together: {}", names.join(", "))))
     }
 }

@@ -79,7 +79,7 @@ impl Session {
         source: &Arc<Source>,
     ) -> Result<(), PublishError> {
         if let Some(before) = before
-            && let Some(readers) = self.retry().run(async || self.client.readers(&before.id).await).await?
+            && let Some(readers) = self.client.readers(&before.id).await?
         {
             warn(&format!("{setting} is empty, so {name} keeps its readers: {readers}"));
             return Ok(());

@@ -10,6 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use shared::format::{counted, natural, printable};
 use tokio::time::Instant;
 
+use crate::progress::BARS;
 use crate::terminal::align;
 
 /// How long a check must keep failing before a pipe hears of it. Most services fail their first checks.
@@ -67,15 +68,6 @@ impl Board {
         self.is_visible && io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
     }
 
-    /// Hides the bar while `print` writes to standard error.
-    pub(super) fn suspend(&self, print: impl FnOnce()) {
-        let bar = self.state().bar.clone();
-        match bar {
-            Some(bar) => bar.suspend(print),
-            None => print(),
-        }
-    }
-
     /// A pipe gets the frame's line only if it `is_due` and has changed.
     pub(super) fn show(&self, mut frame: Frame, is_due: bool) {
         frame.changing.sort_by_cached_key(|it| (it.activity.seconds_left.is_none(), natural(&it.name)));
@@ -100,7 +92,8 @@ impl State {
 
         let bar = self.bar.get_or_insert_with(|| {
             let style = ProgressStyle::with_template("[{bar:24}] {elapsed} {msg}");
-            let bar = ProgressBar::new(1)
+            let bar = BARS
+                .add(ProgressBar::new(1))
                 .with_style(style.unwrap_or_else(|_invalid| ProgressStyle::default_bar()).progress_chars("=> "));
             bar.enable_steady_tick(TICK);
             bar

@@ -24,14 +24,12 @@ struct Reading {
     frame: Frame,
 }
 
-impl Wait<'_> {
+impl Wait {
     /// # Errors
     /// Fails with the closest names if there is no such service, or if a request fails.
     pub async fn service(&self, name: &str) -> Result<ServiceStatus, ClientError> {
-        match self.retry(|| self.client.service(name)).await {
-            Err(error) if error.is_not_found() => {
-                Err(services::unknown(name, &self.retry(|| self.client.services()).await?))
-            }
+        match self.client.service(name).await {
+            Err(error) if error.is_not_found() => Err(services::unknown(name, &self.client.services().await?)),
             found => found,
         }
     }
@@ -41,11 +39,11 @@ impl Wait<'_> {
     /// # Errors
     /// Fails with `problem` and the closest services.
     pub async fn service_instead(&self, name: &str, problem: String) -> Result<ServiceStatus, ClientError> {
-        if let Ok(service) = self.retry(|| self.client.service(name)).await {
+        if let Ok(service) = self.client.service(name).await {
             return Ok(service);
         }
 
-        let known = self.client.services().await.unwrap_or_default();
+        let known = self.client.once().services().await.unwrap_or_default();
         Err(ClientError::Unresolved(match services::closest(name, &known).as_slice() {
             [] => problem,
             names => format!("{problem}, or did you mean the service {}?", names.join(" or ")),
@@ -102,9 +100,9 @@ impl Wait<'_> {
     /// # Errors
     /// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
     pub async fn drain(&self, name: &str, is_drained: bool) -> Result<(MachineOut, Result<(), Verdict>), ClientError> {
-        let roster = self.retry(|| self.client.roster()).await?;
+        let roster = self.client.roster().await?;
         let id = machines::find(&roster, name).map_err(ClientError::Unresolved)?.id;
-        let ordered = self.retry(|| self.client.set_drain(id, is_drained)).await?;
+        let ordered = self.client.set_drain(id, is_drained).await?;
 
         let read = |it: &MachineOut| {
             let verdict = judge_drain(it, is_drained);
@@ -114,7 +112,7 @@ impl Wait<'_> {
                 frame: Frame { line: services::drain_progress(it), ..Frame::default() },
             }
         };
-        let machine = self.watch(ordered, || self.retry(|| self.client.roster_entry(id)), read).await?;
+        let machine = self.watch(ordered, || self.client.roster_entry(id), read).await?;
         let verdict = if self.terms.limit.is_some() { judge_drain(&machine, is_drained) } else { Ok(()) };
         Ok((machine, verdict))
     }

@@ -17,7 +17,7 @@ use crate::wait::quorum::Quorum;
 pub struct Terms {
     pub limit: Option<Duration>,
     pub min: Option<Quorum>,
-    /// Whether a legacy machine with a full copy counts as done.
+    /// Whether the `legacy` machines are skipped.
     pub accept_legacy: bool,
     /// Whether the command has published the version. It then shows its progress, and ends once machines keep failing.
     pub has_published: bool,

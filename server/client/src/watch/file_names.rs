@@ -21,15 +21,14 @@ const MAX_LOOKUPS: usize = 4;
 /// How long a frame waits for its names.
 const LOOKUP_TIME: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
 pub(super) struct FileNames {
-    client: Option<Client>,
+    client: Client,
     /// `None` if the server does not have the file.
     names: HashMap<String, Option<String>>,
 }
 
 impl FileNames {
-    pub(super) fn new(client: Option<Client>) -> Self {
+    pub(super) fn new(client: Client) -> Self {
         Self { client, names: HashMap::new() }
     }
 
@@ -39,7 +38,7 @@ impl FileNames {
     }
 
     pub(super) async fn look_up(&mut self, frame: &StreamFrame, releases: &[ReleaseEntry]) {
-        let Some(client) = self.client.clone() else { return };
+        let client = self.client.clone();
         if self.names.len() > MAX_NAMES {
             self.names.clear();
         }

@@ -16,7 +16,6 @@ use crate::machines::summary;
 use crate::watch::file_names::FileNames;
 
 /// Must outlive a connection, because a resumed stream has no snapshot.
-#[derive(Default)]
 pub(super) struct TextPrinter {
     names: BTreeMap<PeerId, String>,
     pub(super) files: FileNames,
@@ -27,8 +26,8 @@ pub(super) struct TextPrinter {
 }
 
 impl TextPrinter {
-    pub(super) fn new(client: Option<Client>) -> Self {
-        Self { files: FileNames::new(client), ..Self::default() }
+    pub(super) fn new(client: Client) -> Self {
+        Self { names: BTreeMap::new(), files: FileNames::new(client), releases: Vec::new(), complete: BTreeMap::new() }
     }
 
     pub(super) fn print(&mut self, frame: &StreamFrame, out: &mut impl Write) -> io::Result<()> {
@@ -107,7 +106,7 @@ mod tests {
 
     #[test]
     fn rollout_is_printed_once_each_time_it_completes() {
-        let mut printer = TextPrinter::default();
+        let mut printer = TextPrinter::new(Client::new(&"localhost".parse().unwrap(), None, None).unwrap());
         for (version, done, expected, is_printed) in
             [(1, 1, 2, false), (1, 2, 2, true), (1, 2, 2, false), (1, 2, 3, false), (1, 3, 3, true), (2, 3, 3, true)]
         {

@@ -205,7 +205,7 @@ impl Hub {
     ///
     /// # Errors
     /// Fails if serialisation fails.
-    pub async fn recording_in(&self, format: StreamFormat) -> io::Result<Bytes> {
+    pub async fn recording(&self, format: StreamFormat) -> io::Result<Bytes> {
         // Hold the lock while encoding, so that concurrent callers share the result.
         let mut cached = self.inner.cached_recording.lock().await;
         if let Some((at, json)) = cached.get(&format)
@@ -264,11 +264,12 @@ mod tests {
     async fn recording_is_cached_briefly() {
         let hub = Hub::new(10, true);
         hub.emit(learned(1));
-        let first = hub.recording().await.unwrap();
+        let first = hub.recording(StreamFormat::Basic).await.unwrap();
         hub.emit(learned(2));
-        assert_eq!(hub.recording().await.unwrap(), first);
+        assert_eq!(hub.recording(StreamFormat::Basic).await.unwrap(), first);
         tokio::time::advance(RECORDING_CACHE_TTL).await;
-        let frames: Vec<StreamFrame> = serde_json::from_slice(&hub.recording().await.unwrap()).unwrap();
+        let frames: Vec<StreamFrame> =
+            serde_json::from_slice(&hub.recording(StreamFormat::Basic).await.unwrap()).unwrap();
         assert!(matches!(
             &frames[..],
             [StreamFrame::Snapshot { began_ms, .. }, StreamFrame::Batch { .. }, StreamFrame::Batch { .. }]

@@ -114,7 +114,6 @@ mod tests {
             logged,
             ["still failing after 60 s and 61 failures; recently 1 times: another cluster; 60 times: refused"]
         );
-        assert!(throttle.lasts());
         assert_eq!(throttle.over(at(125)), Some("after 125 s and 120 failures".to_owned()));
         assert_eq!(
             throttle.failed("refused", at(130)),

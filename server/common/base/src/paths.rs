@@ -14,3 +14,15 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.push(suffix);
     name.into()
 }
+
+/// Returns `path` if it is unused, otherwise the first unused `PATH.N`.
+pub fn free_name(path: &Path) -> PathBuf {
+    let numbered = (1..).map(|number: u64| with_suffix(path, &format!(".{number}")));
+    let mut names = std::iter::once(path.to_owned()).chain(numbered);
+    names.find(|name| is_free(name)).unwrap_or_else(|| path.to_owned())
+}
+
+/// Returns whether nothing, not even a dangling symlink, is at `path`. Blocking.
+pub fn is_free(path: &Path) -> bool {
+    path.symlink_metadata().is_err()
+}

@@ -6,9 +6,14 @@
 //!
 //! On a peer, a layered blob can also have [`placed`] files, which it shares with a release.
 
+pub mod arrival;
 mod blob;
+pub mod damage;
 pub mod digest;
 pub mod directory;
+pub mod error;
+pub mod listing;
+pub mod manifests;
 pub mod placed;
 pub mod sharing;
 mod verification;

@@ -5,4 +5,5 @@ pub mod dial;
 pub mod peer_client;
 pub mod pki;
 pub mod rate_limit;
+pub mod status_link;
 pub mod tls;

@@ -350,7 +350,7 @@ pub fn superseded_file(dir: &Path) -> PathBuf {
 ///
 /// # Errors
 /// Fails if `dir` already belongs to a cluster or the CA does not accept the request.
-pub async fn join_as(dir: &Path, invitation: &Invitation, name: Option<&str>) -> Result<Admission, ClusterError> {
+pub async fn join(dir: &Path, invitation: &Invitation, name: Option<&str>) -> Result<Admission, ClusterError> {
     ensure_not_enrolled(dir)?;
     Key::of(dir, false)?;
     // Check the key's permissions first: failing later would waste the invitation.

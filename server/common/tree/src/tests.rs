@@ -22,7 +22,7 @@ use shared::wire::deployment::Attributes;
 use tempfile::{TempDir, tempdir};
 
 use crate::TreeError;
-use crate::pack::Source;
+use crate::pack::{ScanOptions, Source};
 use crate::remove::remove_tree;
 use crate::unpack::content::{Content, Reuse};
 use crate::unpack::inventory::Inventory;
@@ -38,7 +38,7 @@ fn write(root: &Path, path: impl AsRef<Path>, content: &[u8], mode: u32) {
 }
 
 fn pack(root: &Path) -> Vec<u8> {
-    let (source, mut archive) = (Source::scan(root, Vec::new()).unwrap(), Vec::new());
+    let (source, mut archive) = (Source::open(root, ScanOptions::default()).unwrap(), Vec::new());
     source.write(&mut archive).unwrap();
     assert_eq!(archive.len() as u64, source.size_bytes());
     archive
@@ -160,7 +160,10 @@ fn special_and_setuid_files_are_refused_unless_excluded() {
     let source = tempdir().unwrap();
     write(source.path(), "a", b"", 0o4755);
     let _socket = UnixListener::bind(source.path().join("b")).unwrap();
-    let scan = |excludes: &[&str]| Source::scan(source.path(), excludes.iter().map(|e| e.parse().unwrap()).collect());
+    let scan = |excludes: &[&str]| {
+        let excludes = excludes.iter().map(|it| it.parse().unwrap()).collect();
+        Source::open(source.path(), ScanOptions { excludes, ..ScanOptions::default() })
+    };
     assert!(scan(&["b"]).unwrap_err().to_string().contains("setuid"));
     assert!(scan(&["a"]).unwrap_err().to_string().contains("socket"));
     assert_eq!(scan(&["a", "b"]).unwrap().entries(), Some(0));
@@ -199,7 +202,7 @@ fn any_change_during_packing_is_detected() {
             write(dir.path(), name, &vec![1; size], 0o644);
             File::open(dir.path().join(name)).unwrap().set_modified(UNIX_EPOCH).unwrap();
         }
-        let source = Source::scan(dir.path(), Vec::new()).unwrap();
+        let source = Source::open(dir.path(), ScanOptions::default()).unwrap();
         let result = source.write(&mut Interrupting(0, Some(|| change(dir.path()))));
         assert!(matches!(result, Err(TreeError::Changed(_))), "change {number}: {result:?}");
     }
@@ -214,7 +217,7 @@ fn comparison_by_content_accepts_a_hard_link_but_not_a_write_that_restores_the_t
         File::open(&file).unwrap().set_modified(UNIX_EPOCH).unwrap();
     };
     rewrite(1);
-    let source = Source::scan(file.parent().unwrap(), Vec::new()).unwrap();
+    let source = Source::open(file.parent().unwrap(), ScanOptions::default()).unwrap();
     // This waits until a change gets another change time.
     source.contents().listing();
     let link = |name| fs::hard_link(&file, dir.path().join(name)).unwrap();
@@ -231,7 +234,7 @@ fn grown_source_writes_no_more_than_its_scanned_size() {
     let root = tempdir().unwrap();
     for source in [root.path().to_owned(), root.path().join("file")] {
         write(root.path(), "file", &[1; 1000], 0o644);
-        let scanned = Source::scan(&source, Vec::new()).unwrap();
+        let scanned = Source::open(&source, ScanOptions::default()).unwrap();
         write(root.path(), "file", &vec![1; 1_000_000], 0o644);
         let mut out = Vec::new();
         assert!(matches!(scanned.write(&mut out), Err(TreeError::Changed(_))));

@@ -47,7 +47,6 @@ pub struct Plan<'a> {
     listing: Listing,
     /// Number of entries without such a file.
     changed: usize,
-    pub(crate) is_in_base: bool,
     cost: DiskCost,
     early_copies: Vec<EarlyCopy>,
 }
@@ -92,7 +91,6 @@ impl<'a> Plan<'a> {
         let mut earlier = Base::open(base);
         let mut listing = Listing::default();
         let mut changed = 0;
-        let mut is_in_base = true;
         let mut cost = DiskCost::default();
         content.visit_beside(&before, &matches, |mut listed, before| {
             let entry = &content.masked(&listed.entry);
@@ -116,10 +114,6 @@ impl<'a> Plan<'a> {
                 Kind::File { .. } => earlier.same_file(entry, owner, &content.blob, listed.offset, is_proven),
                 Kind::Directory | Kind::Symlink { .. } => None,
             };
-            is_in_base &= match entry.kind {
-                Kind::File { .. } => stamp.is_some(),
-                Kind::Directory | Kind::Symlink { .. } => entry.depth() == 0 || earlier.modified(entry).is_some(),
-            };
             changed += usize::from(stamp.is_none());
             let is_placed = || content.available_file(&listed, || earlier.modified(entry)).is_some();
             let exists = (stamp.is_some() && !content.is_copied(entry)) || is_placed();
@@ -133,7 +127,7 @@ impl<'a> Plan<'a> {
             listing.push(&listed);
             Ok(())
         })?;
-        Ok(Self { content, base, listing, changed, is_in_base, cost, early_copies: Vec::new() })
+        Ok(Self { content, base, listing, changed, cost, early_copies: Vec::new() })
     }
 
     /// Supplies the files that the download of this plan's blob has begun.

@@ -41,11 +41,11 @@ use axum::{Extension, Router};
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_lab::concurrency::Lab;
-use grapevine_p2p::supervisor::Supervisor;
 use grapevine_pipeline::broker::amqp::Amqp;
 use grapevine_pipeline::broker::amqp::inspector::Depths;
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::store::Store;
+use grapevine_supervisor::supervisor::Supervisor;
 use shared::ids::FileId;
 use tokio::sync::watch;
 use tower_http::catch_panic::CatchPanicLayer;
@@ -215,7 +215,7 @@ impl FromRef<AppState> for MonitorState {
 
 /// Builds the server's router: API, API docs, sign-in page and dashboard. Reports the server as started to `monitor`,
 /// which an operations listener may share.
-pub fn monitored_router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> Router {
+pub fn router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> Router {
     monitor.attach(Components::Server(Box::new(state.clone())));
     monitor.set_waiting(None);
     let (routes, mut description) = api().split_for_parts();

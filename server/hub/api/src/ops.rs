@@ -43,6 +43,11 @@ async fn ready(Extension(monitor): Extension<Monitor>) -> (StatusCode, Json<OpsR
         conditions.copied().map(OpsCondition::from).collect()
     };
     let reason = health.reason;
-    let report = OpsReady { ready: reason.is_none(), reason, conditions: listed(true), more_conditions: listed(false) };
+    let report = OpsReady {
+        ready: reason.is_none(),
+        reason: reason.map(str::to_owned),
+        conditions: listed(true),
+        more_conditions: listed(false),
+    };
     (if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, Json(report))
 }

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use grapevine_fleet::LegacyProbes;
 use grapevine_p2p::transfer::blob_client::{self, BlobClient, BlobClientError};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::content::manifest::Manifest;
@@ -74,21 +73,4 @@ pub(crate) async fn held_bytes(
     manifest: &Manifest,
 ) -> Result<PeerResponses<u64>, ApiError> {
     query_all(state, file, peers, TIMEOUT, |mut client| async move { client.held_bytes(manifest).await }).await
-}
-
-/// Probes the online machines that are too old to report. A pruned or unchunked version cannot be probed, so their
-/// progress then stays unknown.
-pub(crate) async fn legacy(state: &AppState, file: &FileRecord, accept: bool) -> Result<LegacyProbes, ApiError> {
-    let mut probes = LegacyProbes { accept, ..LegacyProbes::default() };
-    let peers = state.swarm.fleet().legacy_peers();
-    if !peers.is_empty()
-        && file.content.is_some()
-        && let Some(manifest) = state.store.manifest(file).await?
-    {
-        // For an empty file, zero bytes would mean a complete copy.
-        let lacking = (file.size_bytes > 0).then_some(0);
-        let responses = held_bytes(state, file, peers, &manifest).await?.responses.into_iter();
-        probes.held_bytes = responses.filter_map(|(peer, _, held)| Some((peer, held.or(lacking)?))).collect();
-    }
-    Ok(probes)
 }

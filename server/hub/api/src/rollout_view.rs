@@ -6,7 +6,7 @@ use grapevine_control::wire::deploy_report::waiting_for;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::{Rollout, StagesOut, State, Trial};
 use grapevine_control::wire::wait::WaitReason;
-use grapevine_fleet::{Audience, LegacyProbes};
+use grapevine_fleet::Audience;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::format::{natural, printable};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
@@ -63,7 +63,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
 /// A client that `is_waiting` here does not know stages. To end its wait after an abort, the machines that have not
 /// failed are skipped. If none has, they all fail, because the client must exit with status 1.
 pub(crate) fn machines(state: &AppState, base: &FileRecord, rollout: &Rollout, is_waiting: bool) -> DeliveryOut {
-    let mut out = state.swarm.fleet().delivery(base, base.version, &LegacyProbes::default());
+    let mut out = state.swarm.fleet().delivery(base, base.version);
     let states = state.swarm.fleet().trial_states(rollout);
     let has_failure = states.values().any(|state| *state == ReleaseState::Failed);
     let is_blameless = matches!(rollout.state, State::Aborted(_)) && !has_failure;

@@ -47,8 +47,8 @@ pub(crate) async fn maintain(fleet: Fleet) {
         read_registry(&fleet, &mut registry_read).await;
         let mut roster = fleet.0.roster.lock();
         let started = Instant::now();
-        let has_restored = roster.refresh_links(is_revoked);
-        if roster.expire(config.expiry, is_revoked) || has_restored {
+        roster.refresh_links();
+        if roster.expire(config.expiry, is_revoked) {
             fleet.0.changed.notify_one();
         }
         roster.publish_file_counts();

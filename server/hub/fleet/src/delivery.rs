@@ -22,24 +22,12 @@ use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
 use shared::wire::labels::Labels;
-use shared::wire::roster::MachineSource;
 use shared::wire::status::{NameKey, Phase, Revision};
 
 use crate::file_states::FileState;
 use crate::machine::Machine;
 use crate::standing::{Facts, Other, Standing};
 use crate::versions::Slot;
-
-const LEGACY_WITHOUT_DATA: &str = "too old to report, and holds no bytes without a data directory";
-
-/// The results of probing legacy peers for one file version.
-#[derive(Debug, Default)]
-pub struct LegacyProbes {
-    /// Verified bytes on each peer that responded.
-    pub held_bytes: BTreeMap<PeerId, u64>,
-    /// Whether a complete copy counts as done, although the export and hook results are unknown.
-    pub accept: bool,
-}
 
 #[derive(Debug)]
 pub(crate) struct Delivery<'a> {
@@ -56,7 +44,6 @@ pub(crate) struct Delivery<'a> {
     pub(crate) is_overtaken: bool,
     /// The highest version that this server stored or verified. `None` unless the file is signed.
     pub(crate) highest_signed: Option<Version>,
-    pub(crate) legacy: &'a LegacyProbes,
     /// Why machines get no turn to change to the latest version. It only turns fetching into pending.
     pub(crate) halt: Option<Halt>,
 }
@@ -84,8 +71,8 @@ struct Assessment<'a> {
 impl Delivery<'_> {
     pub(crate) fn counts(&self, machines: &BTreeMap<PeerId, Machine>) -> RolloutCounts {
         let mut counts = RolloutCounts::default();
-        for (id, machine) in machines {
-            let Assessment { standing, facts: Facts { phase, other, holds, .. }, .. } = self.assess(id, machine);
+        for machine in machines.values() {
+            let Assessment { standing, facts: Facts { phase, other, holds, .. }, .. } = self.assess(machine);
             counts.add(standing.delivery);
             if machine.is_online() && other != Other::Conflicting {
                 counts.reached += u32::from(phase.is_some() || other == Other::Newer || holds);
@@ -95,11 +82,11 @@ impl Delivery<'_> {
         counts
     }
 
-    pub(crate) fn standing(&self, id: &PeerId, machine: &Machine) -> Standing {
-        self.assess(id, machine).standing
+    pub(crate) fn standing(&self, machine: &Machine) -> Standing {
+        self.assess(machine).standing
     }
 
-    fn assess<'m>(&self, id: &PeerId, machine: &'m Machine) -> Assessment<'m> {
+    fn assess<'m>(&self, machine: &'m Machine) -> Assessment<'m> {
         let reported = machine.files.get(self.file, self.slots, self.revision);
         let newest = machine.files.history(self.file, self.slots).next().map(|(revision, _)| revision);
         let other = newest.filter(|newest| *newest != self.revision && newest.version >= self.revision.version);
@@ -109,25 +96,14 @@ impl Delivery<'_> {
             if is_conflict { Other::Conflicting } else { Other::Newer }
         };
         let phase = reported.map(|reported| reported.phase);
-        let probed = self.legacy.held_bytes.get(id);
         let exclusion = machine.exclusion(self.readers);
-        let holds = exclusion.is_none()
-            && match probed {
-                Some(held_bytes) => machine.info.stores_content && *held_bytes == self.size_bytes,
-                None => other.is_none() && phase.is_some_and(|phase| machine.holds(phase)),
-            };
-        let accepted = if holds {
-            Some(RolloutState::Done)
-        } else {
-            (!machine.info.stores_content).then_some(RolloutState::Skipped)
-        };
+        let holds = exclusion.is_none() && other.is_none() && phase.is_some_and(|phase| machine.holds(phase));
         let deploys = self.is_deployed_by(machine);
         let record = self.record(machine);
         let facts = Facts {
             phase,
             other: other.map_or(Other::None, classify),
             holds,
-            probed: if self.legacy.accept && probed.is_some() && phase.is_none() { accepted } else { None },
             is_unselected: phase.is_none() && !machine.selects(self.owner, self.name),
             is_excluded: exclusion.is_some(),
             deploys,
@@ -165,7 +141,7 @@ impl Delivery<'_> {
         machine: &'m Machine,
         Release { rollout, promoted, .. }: &Release,
     ) -> Option<Judged<'m>> {
-        let mut facts = self.assess(&id, machine).facts;
+        let mut facts = self.assess(machine).facts;
         let is_promoted = |record: &DeploymentReport| {
             let runs = record.runs.as_ref().filter(|it| it.version == self.revision.version);
             let is_calm = record.health == Health::Passed
@@ -242,8 +218,8 @@ impl Delivery<'_> {
         text.lines().next().map(printable)
     }
 
-    pub(crate) fn error(&self, id: &PeerId, machine: &Machine) -> Option<String> {
-        error(&self.assess(id, machine))
+    pub(crate) fn error(&self, machine: &Machine) -> Option<String> {
+        error(&self.assess(machine))
     }
 
     /// Returns `None` if the machine is held or has left, or the name refers to another file there.
@@ -253,7 +229,7 @@ impl Delivery<'_> {
         machine: &Machine,
         is_published: impl Fn(NameKey) -> bool,
     ) -> Option<Finding> {
-        let assessment = self.assess(id, machine);
+        let assessment = self.assess(machine);
         let record = assessment.facts.record;
         let Standing { release, skipped, .. } = assessment.standing;
         let is_watched = machine.is_online() && !self.is_drained_on(machine);
@@ -279,7 +255,7 @@ impl Delivery<'_> {
 
     /// Describes one machine, with times relative to `stored_ms`.
     pub(crate) fn row(&self, id: PeerId, machine: &Machine, stored_ms: u64) -> DeliveryMachine {
-        let assessment = self.assess(&id, machine);
+        let assessment = self.assess(machine);
         let Assessment { standing, reported, facts: Facts { holds, .. }, .. } = assessment;
         let state = standing.delivery;
         let skipped = match standing.skipped {
@@ -296,7 +272,6 @@ impl Delivery<'_> {
         let after = |ms: Option<u32>| Some(announced_ms?.saturating_add(ms?.into()));
         let held_bytes = match progress {
             _ if holds => Some(self.size_bytes),
-            _ if machine.source == MachineSource::Legacy => self.legacy.held_bytes.get(&id).copied(),
             Some(progress) => Some(progress.held_bytes.min(self.size_bytes)),
             None => machine.is_online().then_some(0),
         };
@@ -369,14 +344,8 @@ impl Delivery<'_> {
                 Some(reason) => format!("{}; last error: {reason}", machine.absence()),
                 None => machine.absence(),
             },
-            _ if machine.source == MachineSource::Legacy && !machine.info.stores_content => {
-                LEGACY_WITHOUT_DATA.to_owned()
-            }
-            _ if machine.source == MachineSource::Legacy => match held_bytes {
-                Some(held_bytes) => format!("holds {}; too old to report its export and hook", share(held_bytes)),
-                None => "too old to report, and did not respond to a probe".to_owned(),
-            },
-            RolloutState::Pending | RolloutState::Legacy | RolloutState::Skipped => match assessment.other {
+            RolloutState::Legacy => machine.absence(),
+            RolloutState::Pending | RolloutState::Skipped => match assessment.other {
                 Some(newer) => format!("moved on to v{}; no result is recorded for this version", newer.version),
                 None => "waiting for the announcement".to_owned(),
             },
@@ -417,10 +386,10 @@ fn describe_drain(machine: &Machine) -> String {
 fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>) -> String {
     match cause {
         SkipCause::Held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
+        SkipCause::Legacy => machine.absence(),
         SkipCause::Departed => format!("ephemeral; {}", machine.absence()),
         SkipCause::NotAReader => assessment.exclusion.clone().unwrap_or_default(),
         SkipCause::UnknownName => UNKNOWN_NAME.to_owned(),
-        SkipCause::NotSelected if assessment.facts.is_legacy => LEGACY_WITHOUT_DATA.to_owned(),
         SkipCause::NotSelected if machine.info.deployments.is_empty() => "excluded by --content".to_owned(),
         SkipCause::NotSelected => "deploys other names".to_owned(),
     }
@@ -437,17 +406,7 @@ fn error(assessment: &Assessment<'_>) -> Option<String> {
         return assessment.facts.record?.health.problem();
     }
     let reported = assessment.reported.filter(|reported| reported.phase.is_failure())?;
-    let error = reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase));
-    Some(explain_old_configuration(error))
-}
-
-/// Grapevine 0.4.0 takes a service for a mistake in the fleet configuration.
-pub(crate) fn explain_old_configuration(error: String) -> String {
-    if error.to_lowercase().contains("expected only [[peer.deploy]] tables, not \"peer.service\"") {
-        format!("upgrade this machine, because services need Grapevine 0.5.0 or later\n{error}")
-    } else {
-        error
-    }
+    Some(reported.error.cloned().unwrap_or_else(|| unspecified_failure(reported.phase)))
 }
 
 /// Describes a failure whose reason was not reported or not kept.

@@ -18,8 +18,8 @@ const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
 pub enum HoldError {
     #[error("the machine is not in the roster")]
     NotFound,
-    #[error("{0} is too old to obey a hold; upgrade it to Grapevine 0.4.0, or stop its peer")]
-    TooOld(String),
+    #[error("cannot hold a machine whose deployments are unknown: {name} {absence}")]
+    Unreported { name: String, absence: String },
     #[error("{0} has no deployment, and a hold does not stop exports or downloads")]
     NoDeployment(String),
     #[error(transparent)]
@@ -31,10 +31,13 @@ impl Fleet {
     pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<(), HoldError> {
         let known = self.update(|roster| {
             let machine = roster.listed_machine(id).ok_or(HoldError::NotFound)?;
-            match printable(&machine.name) {
-                name if hold.mark.is_held && machine.is_old() => Err(HoldError::TooOld(name)),
-                name if hold.mark.is_held && machine.info.deployments.is_empty() => Err(HoldError::NoDeployment(name)),
-                _ => Ok(machine.hold_mark()),
+            let name = printable(&machine.name);
+            if !hold.mark.is_held || !machine.info.deployments.is_empty() {
+                Ok(machine.hold_mark())
+            } else if machine.is_reporter() {
+                Err(HoldError::NoDeployment(name))
+            } else {
+                Err(HoldError::Unreported { name, absence: machine.absence() })
             }
         })?;
         // Every new mark ends the machine's slot, which an `unhold` without a hold must not do.
@@ -55,14 +58,7 @@ impl Fleet {
             }
         });
         self.wake_rollouts();
-        let is_due = || {
-            self.0
-                .roster
-                .lock()
-                .machines()
-                .get(&id)
-                .is_some_and(|it| it.is_online() && !it.is_old() && !it.knows_hold())
-        };
+        let is_due = || self.0.roster.lock().machines().get(&id).is_some_and(|it| it.is_online() && !it.knows_hold());
         let confirmed = async { while is_due() && changes.changed().await.is_ok() {} };
         drop(timeout(CONFIRMATION_TIME, confirmed).await);
         Ok(())

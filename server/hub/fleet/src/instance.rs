@@ -1,6 +1,5 @@
 //! A service or a name on one machine, and the facts that follow from the machine's own reports.
 
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, MISCONFIGURED};
 use grapevine_control::wire::facts::{ActivityOut, ActivityState, HealthState, MachineFacts, Purpose};
@@ -94,7 +93,7 @@ impl<'a> Instance<'a> {
         let absence = (!machine.is_online()).then(|| machine.absence());
         let is_drained = records.iter().map(|it| machine.is_in_maintenance(it.name)).min() == Some(true);
         // Its records are those of an earlier connection.
-        let is_unread = reports.is_empty() && machine.can(Ability::KeepsSlots);
+        let is_unread = reports.is_empty();
 
         match machine.presence() {
             _ if is_drained => (HealthState::Drained, absence),
@@ -127,7 +126,7 @@ impl<'a> Instance<'a> {
             Check::Passed if vitals.has_check => HealthState::Healthy,
             Check::Passed => HealthState::NoCheck,
         };
-        // An older peer does not say whether it has a check, or why it has no result.
+        // Without vitals, which a large report leaves out, it is unknown whether there is a check, or why it has no result.
         let of_record = || match Check::from(&record.health) {
             Check::Unknown if record.activity != Activity::Idle => HealthState::Starting,
             Check::Unknown => HealthState::Unknown,
@@ -221,12 +220,12 @@ impl<'a> Instance<'a> {
     pub(crate) fn restart_state(&self, counter: u64) -> Option<RestartState> {
         let reports = &self.reports;
         let lacks_reload = reports.iter().map(|(_, it)| it.restarted).max() == Some(None);
-        if self.machine.is_held() || lacks_reload || !self.machine.can(Ability::ObeysOrders) {
+        if self.machine.is_held() || lacks_reload {
             return None;
         }
 
         let is_due = self.owes_restart(counter);
-        // An older peer says only that it is trying something again.
+        // A report without vitals says only that the service is trying something again.
         let has_failed = |(service, name): &(&ServiceReport, &NameReport)| {
             name.vitals.as_ref().map_or(service.is_retry, |vitals| vitals.restart_error.is_some())
         };

@@ -8,7 +8,7 @@ mod file_states;
 pub mod followers;
 pub mod holds;
 mod instance;
-pub mod link;
+mod legacy;
 mod machine;
 mod names;
 pub mod orders;
@@ -23,7 +23,6 @@ pub mod uploads;
 mod versions;
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,15 +42,13 @@ use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::trust::Trust;
 use shared::ids::{PeerId, Version};
-use shared::wire::fleet::{MachineCounts, MachineState, RolloutCounts};
+use shared::wire::fleet::{MachineCounts, RolloutCounts};
 use shared::wire::labels::Labels;
-use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
-pub use crate::delivery::LegacyProbes;
 use crate::deployments::Recorder;
 pub use crate::rollout_driver::Audience;
 pub use crate::roster::releases::{Listed, Listing};
@@ -93,7 +90,7 @@ struct Inner {
     config: FleetConfig,
     roster: Mutex<Roster>,
     /// Locked before `roster`, so that changes are committed in order.
-    store: Option<Mutex<Store>>,
+    store: Mutex<Store>,
     /// Locked before `roster`. `None` if the results of deployments are not stored.
     recorder: tokio::sync::Mutex<Option<Recorder>>,
     /// Wakes the publishing task.
@@ -117,16 +114,16 @@ impl Fleet {
     /// Fails if the database is unreadable or from a newer version. A damaged one is quarantined instead.
     pub async fn open(config: FleetConfig, data_dir: PathBuf, hub: Hub, tasks: &Tasks) -> Result<Self, StoreError> {
         let (store, loaded) = spawn_blocking(move || Store::open(&data_dir)).await.map_err(io::Error::other)??;
-        let fleet = Self::start(config, Some(store), loaded, hub, tasks);
+        let fleet = Self::start(config, store, loaded, hub, tasks);
         background::read_registry(&fleet, &mut None).await;
         tasks.spawn(background::save(fleet.clone()));
         Ok(fleet)
     }
 
-    fn start(config: FleetConfig, store: Option<Store>, loaded: Loaded, hub: Hub, tasks: &Tasks) -> Self {
+    fn start(config: FleetConfig, store: Store, loaded: Loaded, hub: Hub, tasks: &Tasks) -> Self {
         let fleet = Self(Arc::new(Inner {
             roster: Mutex::new(Roster::new(hub, config.server, loaded)),
-            store: store.map(Mutex::new),
+            store: Mutex::new(store),
             recorder: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             changes: watch::Sender::new(()),
@@ -213,8 +210,8 @@ impl Fleet {
     }
 
     /// Returns every machine's progress with a version of a file whose newest version is `latest`.
-    pub fn delivery(&self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {
-        let mut delivery = self.0.roster.lock().delivery(file, latest, legacy);
+    pub fn delivery(&self, file: &FileRecord, latest: Version) -> DeliveryOut {
+        let mut delivery = self.0.roster.lock().delivery(file, latest);
         delivery.machines.sort_by_cached_key(|machine| (machine.state, natural(&machine.name)));
         delivery
     }
@@ -223,23 +220,6 @@ impl Fleet {
     pub fn delivery_summary(&self, latest: &FileRecord) -> DeliveryOut {
         let roster = self.0.roster.lock();
         roster.summarise(latest, roster.counts(latest))
-    }
-
-    /// Returns the online machines that are too old to report.
-    pub fn legacy_peers(&self) -> Vec<(PeerId, SocketAddr)> {
-        self.legacy_peers_in(MachineState::Online)
-    }
-
-    /// Returns the machines in `state` that are too old to report.
-    pub fn legacy_peers_in(&self, state: MachineState) -> Vec<(PeerId, SocketAddr)> {
-        let roster = self.0.roster.lock();
-        let legacy = roster.machines().iter().filter(|(_, machine)| machine.source == MachineSource::Legacy);
-        legacy.filter(|(_, machine)| machine.state == state).map(|(id, machine)| (*id, machine.info.addr)).collect()
-    }
-
-    /// Records a liveness probe of a legacy peer. `stores_content` is `None` if the peer did not respond.
-    pub fn probed(&self, id: PeerId, stores_content: Option<bool>) {
-        self.update(|roster| roster.probed(id, stores_content));
     }
 
     /// Returns a receiver that is notified after each batch of changes.
@@ -301,8 +281,7 @@ impl Fleet {
     async fn save(&self) -> Result<(), StoreError> {
         let fleet = self.clone();
         let commit = move || {
-            let Some(store) = &fleet.0.store else { return Ok(()) };
-            let mut store = store.lock();
+            let mut store = fleet.0.store.lock();
             fleet.0.roster.lock().take_changes(&mut store.pending);
             store.commit()
         };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use grapevine_base::clock;
 use grapevine_base::name_filter::NameFilter;
 use grapevine_base::names::name_key;
-use grapevine_control::wire::ability::{Abilities, Ability};
+use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::Disk;
@@ -34,6 +34,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::file_states::FileStates;
+use crate::legacy::upgrade_notice;
 use crate::slot_index::SlotIndex;
 use crate::standing::{Facts, Part, Presence};
 use crate::versions::{VersionIndex, key_of};
@@ -59,7 +60,7 @@ pub(crate) struct Machine {
     pub(crate) labels: Option<Labels>,
     /// Whether it was invited as ephemeral. `None` unless the CA's registry lists it.
     pub(crate) is_enrolled_ephemeral: Option<bool>,
-    /// `None` if it has stated none since it last connected.
+    /// `None` until it has stated them.
     pub(crate) abilities: Option<Abilities>,
     pub(crate) state: MachineState,
     /// When the machine entered its state, or was loaded from the database.
@@ -75,7 +76,7 @@ pub(crate) struct Machine {
     /// The versions of each deployed file that the machine runs.
     pub(crate) live: BTreeMap<FileId, BTreeSet<Version>>,
     pub(crate) records: BTreeMap<NameKey, DeploymentReport>,
-    /// The latest report of its latest connection to this process. Peers up to Grapevine 0.5.0 send none.
+    /// The latest report of its latest connection to this process. A peer without deployments sends none.
     pub(crate) slots: Option<Arc<SlotReport>>,
     pub(crate) slot_index: SlotIndex,
     /// Why it gets no turn for each name.
@@ -122,7 +123,7 @@ pub(crate) struct Connected {
     pub(crate) dropped_at: Option<u32>,
     /// Leads to the machine.
     pub(crate) requests: Option<mpsc::Sender<ToMachine>>,
-    /// Whether the machine has sent its details, which shows that it understands requests.
+    /// Whether the machine has sent its details, before which it gets no requests.
     pub(crate) has_details: bool,
     /// The files that the machine was asked to retry, and has not reported since.
     pub(crate) retrying: BTreeSet<FileId>,
@@ -156,7 +157,7 @@ pub(crate) struct Trials {
 }
 
 impl Connected {
-    /// Returns `false` if the machine does not understand requests or its queue is full.
+    /// Returns `false` if the machine has yet to send its details, or its queue is full.
     pub(crate) fn request(&self, request: ToMachine) -> bool {
         self.has_details && self.requests.as_ref().is_some_and(|requests| requests.try_send(request).is_ok())
     }
@@ -305,8 +306,8 @@ impl Machine {
         }
     }
 
-    pub(crate) fn can(&self, ability: Ability) -> bool {
-        self.abilities.unwrap_or_else(|| Abilities::of_version(&self.info.version)).has(ability)
+    pub(crate) fn may_export(&self) -> bool {
+        self.abilities.is_none_or(Abilities::exports)
     }
 
     pub(crate) fn has_condition(&self, wanted: ConditionCode) -> bool {
@@ -325,9 +326,9 @@ impl Machine {
         }
     }
 
-    /// Returns whether the peer sends no records, asks for no turn and obeys no hold.
-    pub(crate) fn is_old(&self) -> bool {
-        matches!(self.source, MachineSource::Legacy | MachineSource::Unreported) || !self.can(Ability::TakesTurns)
+    /// Returns whether a server has accepted its reports, and has not refused it since.
+    pub(crate) fn is_reporter(&self) -> bool {
+        matches!(self.source, MachineSource::Local | MachineSource::Remote)
     }
 
     pub(crate) fn hold_mark(&self) -> HoldMark {
@@ -335,7 +336,7 @@ impl Machine {
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        self.hold_mark().is_held && !self.is_old()
+        self.hold_mark().is_held
     }
 
     /// Returns whether it is held, and no change that it may be finishing is worth waiting for.
@@ -359,10 +360,11 @@ impl Machine {
         })
     }
 
-    /// Says since when it has not been online.
+    /// Says why, or since when, it has not been online.
     pub(crate) fn absence(&self) -> String {
         let age = self.last_seen_ms.map(|ms| age(clock::now_ms().saturating_sub(ms) / 1000));
         match (self.state, age) {
+            _ if self.source == MachineSource::Legacy => upgrade_notice(&self.info.version),
             (MachineState::Stopped, Some(age)) => format!("stopped {age} ago"),
             (_, Some(age)) => format!("last seen {age} ago"),
             (_, None) if self.in_census => "joined the overlay but has never reported; see --report-to".to_owned(),
@@ -371,7 +373,8 @@ impl Machine {
     }
 
     pub(crate) fn presence(&self) -> Presence {
-        let may_reconnect = self.state == MachineState::Offline && self.last_seen_ms.is_some() && !self.was_online;
+        let was_reporting = self.is_reporter() && self.last_seen_ms.is_some();
+        let may_reconnect = self.state == MachineState::Offline && was_reporting && !self.was_online;
         match self.state {
             MachineState::Online => Presence::Online,
             _ if may_reconnect && self.state_since.elapsed() < RECONNECTION_TIME => Presence::Reconnecting,
@@ -381,7 +384,7 @@ impl Machine {
 
     /// Returns the latest report about a rollout of the name. A pass ends with the removal of its deployment.
     pub(crate) fn trial_report(&self, name: NameKey, file: &FileId) -> Option<&(RolloutId, Progress)> {
-        let runs_candidate = self.is_old() || self.records.get(&name).is_some_and(|it| it.candidate().is_some());
+        let runs_candidate = self.records.get(&name).is_some_and(|it| it.candidate().is_some());
         let report = self.trials()?.reports.get(file);
         report.filter(|(_, progress)| runs_candidate || !matches!(progress, Progress::Healthy { .. }))
     }
@@ -412,11 +415,10 @@ impl Machine {
         self.state == MachineState::Online
     }
 
-    /// Advances `reported_ms` if the connection has carried the machine's files and live releases. The oldest peers state
-    /// no abilities, and may never send the latter.
+    /// Advances `reported_ms` if the connection has carried the machine's files and live releases.
     pub(crate) fn note_report(&mut self, now_ms: u64) {
         let is_synchronised = self.connection.as_ref().is_some_and(|open| open.syncing.is_none());
-        if is_synchronised && (self.reports_details() || self.abilities.is_none()) {
+        if is_synchronised && self.reports_details() {
             self.reported_ms = Some(now_ms);
         }
     }
@@ -448,9 +450,7 @@ impl Machine {
         if self.source == MachineSource::Local {
             return Some("not a reader: a server's own peers never read confidential names".to_owned());
         }
-        let is_old = !self.can(Ability::ReadsConfidential);
-        let too_old = is_old.then(|| "not a reader: confidential names need release 0.3.0 or later".to_owned());
-        self.labels.as_ref().and_then(|labels| labels.exclusion(readers)).or(too_old)
+        self.labels.as_ref()?.exclusion(readers)
     }
 
     pub(crate) fn deploys(&self, owner: Option<&UserId>, name: &str) -> bool {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::QualifiedName;
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::service_status::{ServiceGroup, ServiceStatus};
 use grapevine_control::wire::slot::{Cause, Change, NameReport, ServiceReport};
@@ -12,10 +11,9 @@ use grapevine_control::wire::turn::{Hold, HoldMark};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
-use shared::format::{listed, printable};
+use shared::format::printable;
 use shared::ids::PeerId;
 
-use crate::machine::Machine;
 use crate::roster::services::groups;
 use crate::{Fleet, ServiceDetail, ServicePart};
 
@@ -23,8 +21,8 @@ use crate::{Fleet, ServiceDetail, ServicePart};
 pub enum OrderError {
     #[error("the machine is not in the roster")]
     NotFound,
-    #[error("this needs Grapevine 0.6.0 on {}; upgrade the peer, or forget a machine that is gone", printable(&listed(.0)))]
-    TooOld(Vec<String>),
+    #[error("cannot drain a machine whose deployments are unknown: {name} {absence}")]
+    Unreported { name: String, absence: String },
     #[error("{0} has no deployment, so there is nothing to drain")]
     NoDeployment(String),
     #[error("{0} is held, and so changes nothing; run {hint} first", hint = Hint::client("machines unhold").operand(.0))]
@@ -41,18 +39,10 @@ pub enum OrderError {
         "{0} is in no service with a policy, so machines would not wait for its set; add `policy = {{}}` to the service"
     )]
     Unpaced(String),
-    #[error("this needs Grapevine 0.6.0 on every server that shares the database; upgrade them")]
-    OldHost,
     #[error("{0} is a fleet configuration, which cannot be part of a set")]
     Configuration(String),
     #[error(transparent)]
     Store(#[from] StoreError),
-}
-
-fn require_current<'a>(machines: impl IntoIterator<Item = &'a Machine>) -> Result<(), OrderError> {
-    let old = machines.into_iter().filter(|it| !it.can(Ability::ObeysOrders) && !it.facts().has_departed);
-    let names: Vec<_> = old.map(|machine| machine.name.clone()).collect();
-    if names.is_empty() { Ok(()) } else { Err(OrderError::TooOld(names)) }
 }
 
 /// Returns whether a name waits for an operator's restart, or is in the middle of one that has not failed.
@@ -61,10 +51,6 @@ fn is_restarting(service: &ServiceReport, name: &NameReport, counter: u64) -> bo
     let is_behind = name.restarted.is_some_and(|restarted| restarted < counter);
     let is_under_way = name.is_changing && service.outage.is_none();
     name.wants.is_some_and(is_order) || (is_under_way && (is_behind || name.made.is_some_and(|it| is_order(it.change))))
-}
-
-async fn require_current_hosts(store: &Store) -> Result<(), OrderError> {
-    if store.has_host_without_orders().await? { Err(OrderError::OldHost) } else { Ok(()) }
 }
 
 impl Fleet {
@@ -104,8 +90,6 @@ impl Fleet {
         let counter = orders.restarts.get(service).copied().unwrap_or(0);
         let (known, is_unfinished) = self.update(|roster| {
             let machines = || roster.machines().values().filter(|it| it.records_of(service).next().is_some());
-            require_current(machines())?;
-
             let paced = roster.services(&policies).paced();
             if !is_now
                 && machines().count() > 1
@@ -121,7 +105,6 @@ impl Fleet {
             Ok((known.ok_or(OrderError::NothingToRestart)?, is_unfinished))
         })?;
 
-        require_current_hosts(store).await?;
         if !(is_now && is_unfinished) {
             store.order_restart(service.to_owned(), known).await?;
         }
@@ -145,15 +128,15 @@ impl Fleet {
             let machine = roster.machines().get(&id).ok_or(OrderError::NotFound)?;
             match printable(&machine.name) {
                 _ if !is_drained || machine.is_draining() => Ok(machine.drain_mark()),
+                name if machine.info.deployments.is_empty() && !machine.is_reporter() => {
+                    Err(OrderError::Unreported { name, absence: machine.absence() })
+                }
                 name if machine.info.deployments.is_empty() => Err(OrderError::NoDeployment(name)),
                 name if machine.is_held() => Err(OrderError::Held(name)),
-                _ => require_current([machine]).map(|()| machine.drain_mark()),
+                _ => Ok(machine.drain_mark()),
             }
         })?;
 
-        if is_drained {
-            require_current_hosts(store).await?;
-        }
         if known.is_held != is_drained {
             store
                 .order_drain(id, Hold { mark: HoldMark { is_held: is_drained, ..known }, user, message: None })
@@ -166,12 +149,10 @@ impl Fleet {
 
     /// Checks that every machine can change those of `names` that it has in one restart. Returns the number of machines.
     pub async fn check_set(&self, store: &Store, names: &[QualifiedName]) -> Result<usize, OrderError> {
-        require_current_hosts(store).await?;
         let policies = store.agenda().await?.policies;
         let keys: Vec<_> = names.iter().map(QualifiedName::key).collect();
         let roster = self.0.roster.lock();
         let machines = roster.machines().values().filter(|it| keys.iter().any(|key| it.info.deployments.contains(key)));
-        require_current(machines.clone())?;
 
         for machine in machines.clone() {
             let own: Vec<_> =

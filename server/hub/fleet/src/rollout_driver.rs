@@ -294,16 +294,14 @@ impl<B: Backend> Driver<B> {
         now_ms: u64,
     ) -> Result<(), StoreError> {
         for (file, rollout) in ledger.iter().filter_map(|(file, stored)| Some((file, stored.rollout.as_ref()?))) {
-            let withheld = key_of(&rollout.candidate.update)
-                .map(|name| self.backend.roster(|it| it.withheld(name)))
-                .unwrap_or_default();
             if active.contains(file) || rollout.is_open() {
-                self.backend.roster(|roster| roster.send_offers(rollout, &withheld, now_ms));
+                self.backend.roster(|roster| roster.send_offers(rollout, now_ms));
                 self.announce(rollout);
             }
             for ((_, id), machines) in unended.range_mut((file.clone(), 0)..=(file.clone(), RolloutId::MAX)) {
-                let is_open = rollout.is_open() && *id == rollout.candidate.rollout;
-                machines.retain(|machine| !is_open && !withheld.contains(machine));
+                if rollout.is_open() && *id == rollout.candidate.rollout {
+                    machines.clear();
+                }
             }
         }
 

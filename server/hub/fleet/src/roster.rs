@@ -31,7 +31,6 @@ use std::sync::Arc;
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_base::names::name_key;
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::wait::Wait;
@@ -40,7 +39,6 @@ use prometheus_client::metrics::histogram::Histogram;
 use roaring::RoaringBitmap;
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{PeerId, Version};
-use shared::wire::census::Record;
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
 use shared::wire::fleet::RolloutCounts;
@@ -50,7 +48,7 @@ use shared::wire::status::{NameKey, Rejections, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
-use crate::delivery::{Delivery, LegacyProbes};
+use crate::delivery::Delivery;
 use crate::machine::Machine;
 use crate::roster::deployments::Unrecorded;
 use crate::roster::publishing::Followed;
@@ -78,8 +76,6 @@ pub(crate) struct Roster {
     neighbours: BTreeMap<PeerId, SocketAddr>,
     /// The neighbours of the origin peer and of all reporting machines, refreshed periodically.
     linked: BTreeSet<PeerId>,
-    /// The census records of legacy peers, including forgotten ones.
-    legacy_records: BTreeMap<PeerId, Record>,
     /// Machines that may have reported versions without a position.
     ahead: BTreeSet<PeerId>,
     /// The deliveries that the event stream follows, oldest first.
@@ -117,7 +113,6 @@ impl Roster {
             enrolled: BTreeMap::new(),
             neighbours: BTreeMap::new(),
             linked: BTreeSet::new(),
-            legacy_records: BTreeMap::new(),
             ahead: BTreeSet::new(),
             followed: VecDeque::new(),
             unsaved: BTreeSet::new(),
@@ -206,15 +201,15 @@ impl Roster {
     }
 
     pub(crate) fn counts(&self, file: &FileRecord) -> RolloutCounts {
-        self.delivery_of(file, file.version, &LegacyProbes::default()).counts(&self.machines)
+        self.delivery_of(file, file.version).counts(&self.machines)
     }
 
-    pub(crate) fn delivery(&mut self, file: &FileRecord, latest: Version, legacy: &LegacyProbes) -> DeliveryOut {
+    pub(crate) fn delivery(&mut self, file: &FileRecord, latest: Version) -> DeliveryOut {
         self.refresh_names();
-        let delivery = self.delivery_of(file, latest, legacy);
+        let delivery = self.delivery_of(file, latest);
         let machines: Vec<_> = self.machines.iter().map(|(id, it)| delivery.row(*id, it, file.stored_ms)).collect();
         let uses = |(row, machine): (&DeliveryMachine, &Machine)| {
-            delivery.is_deployed_by(machine) || (row.skipped.is_none() && machine.can(Ability::Exports))
+            delivery.is_deployed_by(machine) || (row.skipped.is_none() && machine.may_export())
         };
         let counts = delivery.counts(&self.machines);
         let only_stored = counts.expected > 0 && !machines.iter().zip(self.machines.values()).any(uses);
@@ -253,7 +248,7 @@ impl Roster {
         self.index.position(&file.id, self.index.revision(file))
     }
 
-    fn delivery_of<'a>(&'a self, file: &'a FileRecord, latest: Version, legacy: &'a LegacyProbes) -> Delivery<'a> {
+    fn delivery_of<'a>(&'a self, file: &'a FileRecord, latest: Version) -> Delivery<'a> {
         let slots = self.index.slots(&file.id);
         // The catalogue drops the hash of a pruned version.
         let pruned = slots.iter().rev().find(|slot| file.content.is_none() && slot.revision.version == file.version);
@@ -277,13 +272,12 @@ impl Roster {
             slots,
             is_overtaken,
             highest_signed,
-            legacy,
             halt: if latest == file.version { self.halt(&file.id) } else { None },
         }
     }
 
     /// Describes a version as the overlay has it, without a halt.
-    fn delivery_of_update<'a>(&'a self, update: &'a FileUpdate, legacy: &'a LegacyProbes) -> Delivery<'a> {
+    fn delivery_of_update<'a>(&'a self, update: &'a FileUpdate) -> Delivery<'a> {
         let file = &update.file;
         Delivery {
             file,
@@ -296,7 +290,6 @@ impl Roster {
             slots: self.index.slots(file),
             is_overtaken: false,
             highest_signed: self.index.signed_version(file),
-            legacy,
             halt: None,
         }
     }

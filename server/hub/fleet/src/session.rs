@@ -8,6 +8,7 @@ use grapevine_base::error_chain::explain;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::certificates::{LeafKind, Member};
+use grapevine_net::status_link::{Link, LinkError};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use crate::Fleet;
-use crate::link::{Link, LinkError};
 use crate::roster::Roster;
 pub use crate::roster::reports::Refusal;
 use crate::roster::reports::Ticket;

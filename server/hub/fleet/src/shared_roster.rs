@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_control::wire::roster::{LastReports, SharedRoster};
+use grapevine_sqlite::DbError;
 use grapevine_storage::database::SharedDb;
 use grapevine_storage::database::documents::{ROSTER, last_reports};
-use grapevine_storage::sqlite::DbError;
 use serde::de::DeserializeOwned;
 use shared::ids::PeerId;
 use tokio::time::sleep;

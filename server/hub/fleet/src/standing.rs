@@ -16,15 +16,13 @@ pub(crate) struct Facts<'a> {
     pub(crate) presence: Presence,
     /// Whether the machine is ephemeral and has stopped.
     pub(crate) has_departed: bool,
-    /// Whether it is too old to report.
+    /// Whether the server refuses its reports, because its peer is too old.
     pub(crate) is_legacy: bool,
     /// What it has reported about the version. `record` has later changes, such as a failed health check.
     pub(crate) phase: Option<Phase>,
     pub(crate) other: Other,
     /// Whether it has the version's content.
     pub(crate) holds: bool,
-    /// What a probe of a legacy machine stands for, if the caller accepts probes.
-    pub(crate) probed: Option<RolloutState>,
     /// Whether its filter leaves the file out.
     pub(crate) is_unselected: bool,
     /// Whether it may not read the confidential name.
@@ -103,7 +101,7 @@ impl Facts<'_> {
         let fate = match self.phase {
             Some(Phase::Done) if !self.is_unrecovered => Some(Fate::WentLive),
             Some(Phase::Done | Phase::DownloadFailed | Phase::ExportFailed) => Some(Fate::Failed),
-            _ => (delivery == RolloutState::Offline).then_some(Fate::Offline),
+            _ => matches!(delivery, RolloutState::Offline | RolloutState::Legacy).then_some(Fate::Offline),
         };
         let release = if self.is_held { ReleaseState::Pending } else { self.release(delivery) };
         Standing { delivery, skipped, release, fate }
@@ -119,12 +117,15 @@ impl Facts<'_> {
         } else if self.has_departed {
             (!(self.has_finished() && self.is_working())).then_some(SkipCause::Departed)
         } else {
-            (self.is_online() && self.probed == Some(RolloutState::Skipped)).then_some(SkipCause::NotSelected)
+            None
         }
     }
 
     /// Returns the state of a machine that is expected.
     fn delivery(&self) -> RolloutState {
+        if self.is_legacy {
+            return RolloutState::Legacy;
+        }
         if self.is_excluded {
             return RolloutState::Failed;
         }
@@ -138,9 +139,6 @@ impl Facts<'_> {
         let has_failed = if has_finished { self.is_unhealthy() } else { self.has_failed() && !self.is_retrying };
         if has_failed || self.other == Other::Conflicting {
             return RolloutState::Failed;
-        }
-        if self.phase.is_none() && self.is_legacy {
-            return self.probed.unwrap_or(RolloutState::Legacy);
         }
         let is_stuck = self.is_waiting() && self.is_halted;
         if self.phase.is_none() || self.other == Other::Newer || is_stuck {

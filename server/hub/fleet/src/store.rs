@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
 use grapevine_control::wire::roster::{StoredMachine, Suffix};
-use grapevine_storage::sqlite::connections::uri;
-use grapevine_storage::sqlite::quarantine::quarantine;
+use grapevine_sqlite::connections::uri;
+use grapevine_sqlite::quarantine::quarantine;
 use rusqlite::{Connection, ErrorCode, OpenFlags, params};
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::status::Revision;
@@ -17,7 +17,7 @@ use tracing::warn;
 
 use crate::file_states::FileStates;
 use crate::machine::Machine;
-use crate::names::{Named, plain_name, unique_names};
+use crate::names::{plain_name, unique_names};
 use crate::versions::{Slot, VersionIndex};
 
 /// File name of the roster database in the data directory.
@@ -204,28 +204,6 @@ pub fn forget_reports(data_dir: &Path) -> Result<(), StoreError> {
         store.pending.set_machine(id, Some(&machine), None);
     }
     store.commit()
-}
-
-/// A machine's software version, as last recorded in the roster.
-#[derive(Debug)]
-pub struct MachineVersion {
-    /// The member ID if known, otherwise the peer ID.
-    pub id: PeerId,
-    pub name: String,
-    /// Empty if the machine has never been seen.
-    pub version: String,
-}
-
-/// Returns the software version of each machine in the stored roster. Blocking.
-///
-/// # Errors
-/// Fails if the database exists but cannot be read.
-pub fn machine_versions(data_dir: &Path) -> Result<Vec<MachineVersion>, StoreError> {
-    let Loaded { machines, .. } = load(&data_dir.join(ROSTER_FILE))?;
-    let versions = unique_names(&machines).into_iter().zip(&machines).map(|(Named { name, .. }, (id, machine))| {
-        MachineVersion { id: machine.member.unwrap_or(*id), name, version: machine.info.version.clone() }
-    });
-    Ok(versions.collect())
 }
 
 /// Returns the display name and member ID of each cluster member in the stored roster. One whose namesakes have been

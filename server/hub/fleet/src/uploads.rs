@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_blob::arrival::Arrival;
 use grapevine_control::wire::prefetch::{MAX_UPLOADS, Upload};
-use grapevine_storage::blobs::reader::Arrival;
 use shared::ids::PeerId;
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;

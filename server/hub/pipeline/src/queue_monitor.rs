@@ -75,7 +75,7 @@ pub struct QueueMonitorDeps {
 
 /// Monitors the broker until `token` is cancelled. `origin` fetches the origin peer's trusted catalogue, which shows the
 /// changes that have reached the overlay, or `None` if the peer does not respond.
-pub async fn run_with_origin<F>(
+pub async fn run<F>(
     deps: QueueMonitorDeps,
     cluster: Cluster,
     origin: impl Fn() -> F + Send + Sync + 'static,

@@ -37,7 +37,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(50);
 /// publication, so that a row that waited through a CA key rotation is still valid.
 ///
 /// `content_at` holds the address of the peer that serves this server's uploads, while that peer is reachable.
-pub async fn run_in_cluster<B: Broker>(
+pub async fn run<B: Broker>(
     cluster: Cluster,
     store: Store,
     broker: B,

@@ -48,10 +48,8 @@ impl AnyBroker {
         let token = tasks.token().clone();
         tasks.spawn(outbox_depth::run(store.clone(), hub.clone(), token.clone()));
         match self {
-            Self::Embedded(broker) => {
-                tasks.spawn(relay::run_in_cluster(cluster, store, broker, hub, content_at, token))
-            }
-            Self::Amqp(broker) => tasks.spawn(relay::run_in_cluster(cluster, store, broker, hub, content_at, token)),
+            Self::Embedded(broker) => tasks.spawn(relay::run(cluster, store, broker, hub, content_at, token)),
+            Self::Amqp(broker) => tasks.spawn(relay::run(cluster, store, broker, hub, content_at, token)),
         };
     }
 }

@@ -20,6 +20,7 @@ use grapevine_base::hint::Hint;
 use grapevine_base::private_file::{self, FileStamp};
 use grapevine_base::secret::{self, TOKEN_PREFIX};
 use grapevine_base::{clock, text};
+use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, Token, UserRole};
@@ -29,7 +30,6 @@ use tracing::warn;
 use crate::accounts::in_database::SharedAccounts;
 use crate::accounts::scope::Scope;
 use crate::database::SharedDb;
-use crate::sqlite::DbError;
 
 pub const FILE: &str = "users.json";
 pub const LOCK: &str = "users.lock";
@@ -375,7 +375,7 @@ pub fn remove_user(at: &(impl Location + ?Sized), user: &UserId) -> Result<(), A
 ///
 /// # Errors
 /// Fails if the user does not exist or the file cannot be updated.
-pub fn create_scoped_token(
+pub fn create_token(
     at: &(impl Location + ?Sized),
     user: &UserId,
     reads_only: bool,
@@ -461,8 +461,7 @@ mod tests {
         assert!(registry.now().unwrap().is_none(), "a new data directory must have no accounts");
         assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
         assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());
-        let create =
-            |name, lifetime| create_scoped_token(dir.path(), &user(name), false, lifetime, Vec::new()).unwrap();
+        let create = |name, lifetime| create_token(dir.path(), &user(name), false, lifetime, Vec::new()).unwrap();
         let (anns, bobs) = (create("ann", None), create("bob", Some(Duration::from_hours(1))));
         let name = |token: &str| registry.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
         assert_eq!([name(&anns), name(&bobs)], [Some("ann".to_owned()), Some("bob".to_owned())]);

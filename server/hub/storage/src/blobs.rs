@@ -5,11 +5,9 @@
 
 pub mod bucket;
 pub(crate) mod cache;
-pub mod damage;
 pub mod deletion_lock;
 pub mod disk_space;
-pub mod error;
-pub mod manifests;
+pub(crate) mod error;
 pub(crate) mod objects;
 pub(crate) mod packs;
 pub mod reader;
@@ -24,22 +22,20 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use grapevine_base::paths::with_suffix;
-use grapevine_blob::{Blob, directory};
+use grapevine_base::paths::is_free;
+use grapevine_blob::damage::BlobFault;
+use grapevine_blob::error::BlobError;
+use grapevine_blob::listing::{entries, hashes_in, inspect, move_non_directory, move_to, set_aside, size_at};
+use grapevine_blob::{Blob, directory, manifests};
 use shared::ids::ContentHash;
-use shared::wire::layout::Pack;
 use tracing::{info, warn};
 
-use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::error::BlobError;
 use crate::blobs::reader::{BlobRange, BlobReader};
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 
 /// Subdirectory for unreferenced blobs.
 pub const LOST_DIR: &str = "lost";
-/// Subdirectory for quarantined damaged blobs.
-pub const DAMAGED_DIR: &str = "damaged";
 pub const TEMP_DIR: &str = "tmp";
 
 /// A directory of content-addressed blobs.
@@ -114,7 +110,7 @@ impl BlobStore {
         if let Some(fault) = self.fault(staged.hash, staged.size_bytes).filter(|fault| *fault != BlobFault::Missing) {
             warn!(content = %staged.hash, "replacing a damaged blob with a fresh copy: {fault}");
             if fault == BlobFault::NotAFile {
-                self.move_to(staged.hash, LOST_DIR)
+                move_to(&self.dir, staged.hash, LOST_DIR)
                     .map_err(BlobError::io("quarantine the entry occupying a blob's path"))?;
             }
         }
@@ -133,7 +129,7 @@ impl BlobStore {
         let path = self.path(hash);
         manifests::remove(&self.dir, hash);
         let is_blob = directory::is_layered(&path) || fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
-        let gone = if is_blob { directory::remove_blob(&self.dir, hash) } else { self.move_to(hash, LOST_DIR) };
+        let gone = if is_blob { directory::remove_blob(&self.dir, hash) } else { move_to(&self.dir, hash, LOST_DIR) };
         match gone {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(BlobError::io("delete a blob")(error)),
             Ok(()) | Err(_) => Ok(()),
@@ -193,7 +189,7 @@ impl BlobStore {
         }
         for hash in hashes_in(&self.dir)? {
             let hash = hash?;
-            if !is_used(hash)? && self.set_aside(hash, LOST_DIR) {
+            if !is_used(hash)? && set_aside(&self.dir, hash, LOST_DIR) {
                 quarantined += 1;
             }
         }
@@ -217,24 +213,6 @@ impl BlobStore {
         can_restore && try_rename(&from, &self.dir.join(from.file_name().unwrap_or_default()))
     }
 
-    /// Moves a blob to the subdirectory `subdir`, adding a numeric suffix if the name is taken. On failure, logs the
-    /// error and returns `false`. Performs blocking I/O.
-    pub fn set_aside(&self, hash: ContentHash, subdir: &str) -> bool {
-        let done = self.move_to(hash, subdir);
-        if let Err(error) = &done {
-            warn!(%error, "failed to move {} to {}", self.path(hash).display(), self.dir.join(subdir).display());
-        }
-        done.is_ok()
-    }
-
-    fn move_to(&self, hash: ContentHash, subdir: &str) -> io::Result<()> {
-        let dir = self.dir.join(subdir);
-        move_non_directory(&dir)?;
-        fs::create_dir_all(&dir)?;
-        let path = self.path(hash);
-        fs::rename(&path, free_name(&dir.join(path.file_name().unwrap_or_default())))
-    }
-
     /// Counts the entries and bytes in `lost`. Performs blocking I/O.
     pub fn lost(&self) -> Result<LostBlobs, BlobError> {
         let mut lost = LostBlobs::default();
@@ -252,84 +230,6 @@ impl BlobStore {
     pub fn check(&self) -> Result<(), BlobError> {
         tempfile::tempfile_in(&self.temp_dir).map(drop).map_err(BlobError::io("create a temporary file"))
     }
-}
-
-/// A stored copy of a blob.
-#[derive(Debug, Clone)]
-pub struct Inspected {
-    pub inode: Inode,
-    pub size_bytes: u64,
-    /// Includes the placed files. Empty for a plain blob.
-    pub packs: Vec<Pack>,
-}
-
-/// Looks for a blob in `dir` without reading its data. Performs blocking I/O.
-///
-/// # Errors
-/// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
-pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
-    let failed = BlobError::io("inspect a blob");
-    match fs::symlink_metadata(directory::plain_path(dir, hash)) {
-        Ok(found) if found.is_file() => {
-            Ok(Inspected { inode: Inode::of(&found), size_bytes: found.len(), packs: Vec::new() })
-        }
-        Ok(_) => Err(BlobError::Bad(BlobFault::NotAFile)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let blob = directory::open(dir, hash)?;
-            let inode = Inode::of(&blob.metadata().map_err(failed)?);
-            let placed = blob.placed().iter().map(|placed| placed.record());
-            let placed = placed.map(|file| Pack { name: format!("inode {}", file.inode), data_bytes: file.size_bytes });
-            let packs = blob.layout().packs().iter().cloned().chain(placed).collect();
-            Ok(Inspected { inode, size_bytes: blob.size_bytes(), packs })
-        }
-        Err(error) => Err(failed(error)),
-    }
-}
-
-/// Returns the size of the blob or other entry at `path`, or 0. Performs blocking I/O.
-pub fn size_at(path: &Path) -> u64 {
-    let of_entry = |_error| fs::symlink_metadata(path).map_or(0, |found| found.len());
-    directory::open_path(path).map_or_else(of_entry, |blob| blob.size_bytes())
-}
-
-/// Renames the entry at `dir` if it is not a directory, so that one can be created there. Performs blocking I/O.
-pub fn move_non_directory(dir: &Path) -> io::Result<()> {
-    if fs::metadata(dir).is_ok_and(|found| !found.is_dir()) {
-        let renamed = free_name(dir);
-        fs::rename(dir, &renamed)?;
-        warn!("{} is not a directory; moved it to {}", dir.display(), renamed.display());
-    }
-    Ok(())
-}
-
-/// Lists a directory, treating a missing one as empty.
-pub(crate) fn entries(dir: &Path) -> Result<impl Iterator<Item = Result<fs::DirEntry, BlobError>>, BlobError> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => None,
-        read => Some(read.map_err(BlobError::dir(dir))?),
-    };
-    let dir = dir.to_owned();
-    Ok(entries.into_iter().flatten().map(move |entry| entry.map_err(BlobError::dir(&dir))))
-}
-
-/// Lists the blobs in a directory, skipping names that are not hashes.
-pub fn hashes_in(dir: &Path) -> Result<impl Iterator<Item = Result<ContentHash, BlobError>>, BlobError> {
-    let hash = |entry: Result<fs::DirEntry, BlobError>| match entry {
-        Ok(entry) => entry.file_name().to_str().and_then(directory::hash_in).map(Ok),
-        Err(error) => Some(Err(error)),
-    };
-    Ok(entries(dir)?.filter_map(hash))
-}
-
-/// Returns `path` if it is unused, otherwise the first unused `PATH.N`.
-pub fn free_name(path: &Path) -> PathBuf {
-    let numbered = (1..).map(|number: u64| with_suffix(path, &format!(".{number}")));
-    let mut names = std::iter::once(path.to_owned()).chain(numbered);
-    names.find(|name| is_free(name)).unwrap_or_else(|| path.to_owned())
-}
-
-fn is_free(path: &Path) -> bool {
-    fs::symlink_metadata(path).is_err()
 }
 
 fn try_rename(from: &Path, to: &Path) -> bool {
@@ -367,7 +267,8 @@ mod tests {
     #[tokio::test]
     async fn blob_lifecycle_needs_no_catalogue() {
         let dir = tempfile::tempdir().unwrap();
-        let blobs = BlobStore::open(dir.path().join("contents")).unwrap();
+        let blobs = BlobStore::at(dir.path().join("contents"));
+        blobs.make().unwrap();
         let (kept, dropped) = (receive(&blobs, b"one").await, receive(&blobs, b"two").await);
         let (hash, other) = (kept.hash, dropped.hash);
         blobs.rename_into_place(kept).unwrap();

@@ -6,5 +6,4 @@ pub mod blobs;
 pub mod database;
 pub mod installation;
 pub mod sql;
-pub mod sqlite;
 pub mod store;

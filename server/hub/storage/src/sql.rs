@@ -4,11 +4,10 @@
 use std::error::Error;
 use std::str::FromStr;
 
+use grapevine_sqlite::DbError;
 use rusqlite::types::{FromSql, Type, ValueRef};
 use rusqlite::{Connection, ToSql};
 use serde::de::DeserializeOwned;
-
-use crate::sqlite::DbError;
 
 pub type Params<'a> = &'a [&'a dyn ToSql];
 pub type Visitor<'a> = &'a mut dyn FnMut(&dyn Row) -> Result<(), DbError>;

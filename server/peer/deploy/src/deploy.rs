@@ -17,7 +17,6 @@ use grapevine_base::names::QualifiedName;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
 use grapevine_blob::directory;
-use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::slot::ServiceReport;
@@ -487,9 +486,5 @@ impl Requests for Deployer {
             ToMachine::Unsettled(name, is_unsettled) => self.change(|it| it.receive_unsettled(name, is_unsettled)),
             _ => {}
         }
-    }
-
-    fn note_server(&self, server: PeerId, pacing: Pacing) {
-        self.candidates.lock().note_server(server, pacing);
     }
 }

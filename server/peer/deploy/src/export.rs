@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::TransferPolicy;
-use grapevine_storage::sqlite::DbError;
-use grapevine_storage::sqlite::connections::{open_read_only, quick_check};
+use grapevine_sqlite::DbError;
+use grapevine_sqlite::connections::{open_read_only, quick_check};
 use parking_lot::Mutex;
 use shared::gossip::trust::Trust;
 use shared::wire::signed::SignedUpdate;

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use grapevine_base::transfer_policy::Follow;
-use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::LiveRelease;
@@ -40,8 +39,6 @@ pub trait Requests: Debug + Send + Sync {
     fn retry(&self, file: &FileId, revision: Revision) -> bool;
     /// Applies a request about a rollout, a turn or a hold.
     fn obey(&self, server: PeerId, request: ToMachine);
-    /// Records a server that has announced itself in the overlay.
-    fn note_server(&self, server: PeerId, pacing: Pacing);
 }
 
 /// The state of all deployments.

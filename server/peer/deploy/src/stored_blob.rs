@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use grapevine_base::free_space::check_free_space;
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::listing::{DAMAGED_DIR, set_aside};
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, digest, directory};
-use grapevine_storage::blobs::damage::{BlobFault, Inode};
-use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{BlobStore, DAMAGED_DIR, manifests};
 use shared::ids::{ContentHash, ManifestHash};
 
 /// Returns the first directory that has the blob, and the parsed hash.
@@ -90,6 +91,6 @@ pub(crate) fn quarantine(dir: &Path, content: ContentHash) -> io::Error {
     {
         return io::Error::other("a large file was modified on the machine, and its data will be downloaded again");
     }
-    BlobStore::at(dir.to_owned()).set_aside(content, DAMAGED_DIR);
+    set_aside(dir, content, DAMAGED_DIR);
     io::Error::other(format!("{} is corrupt and will be downloaded again", path.display()))
 }

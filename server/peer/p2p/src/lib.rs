@@ -2,9 +2,6 @@
 
 mod deploy_feed;
 pub mod fault_injection;
-mod fleet_feed;
+pub mod host;
 pub mod peer;
-pub mod repair;
-pub mod resigning;
-pub mod supervisor;
 pub mod transfer;

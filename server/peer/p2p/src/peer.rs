@@ -9,11 +9,10 @@ use grapevine_base::identity::{Key, KeyError};
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
 use grapevine_deploy::results::ExportResults;
-use grapevine_fleet::Fleet;
 use grapevine_net::dial::{HostPort, Resolver};
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::credentials::CredentialsError;
-use grapevine_storage::sqlite::DbError;
+use grapevine_sqlite::DbError;
 use shared::gossip::config::Config;
 use shared::gossip::io::JournalSeq;
 use shared::ids::{FileId, PeerId, Version};
@@ -25,6 +24,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::fault_injection::InjectedFaults;
+use crate::host::HostRoster;
 use crate::peer::actor::{Actor, Command};
 use crate::peer::conn::Traffic;
 use crate::peer::downloads::Downloads;
@@ -129,7 +129,7 @@ impl PeerError {
 #[derive(Debug)]
 pub struct PeerHandle {
     id: PeerId,
-    pub(crate) addr: SocketAddr,
+    pub addr: SocketAddr,
     commands: mpsc::Sender<Command>,
     tasks: Tasks,
     actor: JoinHandle<()>,
@@ -152,7 +152,7 @@ impl PeerHandle {
         drop(self.commands.send(Command::Publish(update.into())).await);
     }
 
-    pub(crate) fn commands(&self) -> mpsc::Sender<Command> {
+    pub fn commands(&self) -> mpsc::Sender<Command> {
         self.commands.clone()
     }
 
@@ -207,22 +207,12 @@ async fn join(task: Option<JoinHandle<()>>) {
     }
 }
 
-/// Loads the persisted state and starts a peer on `listener`. Corrupt state is quarantined.
+/// Loads the persisted state and starts a peer on `listener`. Corrupt state is quarantined. The peer dials the
+/// `recalled` addresses like those that it has saved.
 ///
 /// # Errors
 /// Fails if the state cannot be read or [`start`] fails.
-pub async fn spawn_reporting(
-    listener: TcpListener,
-    config: PeerConfig,
-    status: StatusConfig,
-    observers: Observers,
-    tasks: &Tasks,
-) -> Result<PeerHandle, PeerError> {
-    spawn_recalling(listener, config, status, observers, &[], tasks).await
-}
-
-/// Like [`spawn_reporting`], and adds `recalled` to the addresses that the peer has saved.
-pub(crate) async fn spawn_recalling(
+pub async fn spawn(
     listener: TcpListener,
     config: PeerConfig,
     status: StatusConfig,
@@ -248,11 +238,11 @@ pub(crate) async fn spawn_recalling(
     }
     let faults = config.faults.clone();
     let is_origin = config.transfer.as_ref().is_some_and(|transfer| transfer.rules.follow == Follow::Origin);
-    let own_fleet = status.fleet.as_ref().filter(|_| is_origin);
+    let own_fleet = if is_origin { status.fleet.as_deref() } else { None };
     let candidates =
-        own_fleet.map(Fleet::candidates).or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
+        own_fleet.map(HostRoster::candidates).or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
     let mut actor =
-        Actor::with_fleet(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
+        Actor::new(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
     if let Some(deployments) = &status.deployments {
         actor.follow_selection(deployments.selection());
     }
@@ -282,7 +272,8 @@ pub fn start(
     observers: Observers,
     tasks: Tasks,
 ) -> Result<PeerHandle, PeerError> {
-    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone())?), tasks).map(|(handle, _)| handle)
+    run(Box::new(Actor::new(listener, config, persisted, Vec::new(), observers, tasks.clone(), None)?), tasks)
+        .map(|(handle, _)| handle)
 }
 
 /// Takes a box because a future reserves space for every move of the actor: four times 4 KiB.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy;
-use grapevine_fleet::Fleet;
 use grapevine_net::connection::{Connection, HELLO_TIMEOUT};
 use grapevine_net::pki::credentials::Credentials;
 use shared::ids::ClusterName;
@@ -23,6 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::fault_injection::InjectedFaults;
+use crate::host::HostRoster;
 use crate::transfer::access::Access;
 use crate::transfer::actor::Actor;
 use crate::transfer::events::Listeners;
@@ -140,7 +140,7 @@ impl Transfer {
     }
 
     /// Serves the uploads that `fleet` announces as they arrive, until `tasks` is cancelled.
-    pub(crate) fn serve_uploads(&self, fleet: &Fleet, tasks: &Tasks) {
+    pub(crate) fn serve_uploads(&self, fleet: &dyn HostRoster, tasks: &Tasks) {
         let forward = arrivals::forward_uploads(fleet.server(), fleet.uploads(), Arc::clone(&self.mailbox));
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(forward));
     }

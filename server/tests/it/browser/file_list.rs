@@ -216,7 +216,7 @@ mod slow {
         fleet.upload("song.txt", b"la la").await;
         let alice = "alice".parse().unwrap();
         add_user(fleet.server.dir(), &alice, UserRole::Admin).unwrap();
-        let token = create_token(fleet.server.dir(), &alice, true, None).unwrap();
+        let token = create_token(fleet.server.dir(), &alice, true, None, Vec::new()).unwrap();
         let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
         browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
         browser.wait_until_current().await;

@@ -7,6 +7,7 @@ use grapevine_base::log_lines::Line;
 use grapevine_net::connection::Connection;
 use grapevine_net::dial::Resolver;
 use grapevine_net::pki::certificates::LeafKind;
+use grapevine_net::pki::open_invitations::Terms;
 use grapevine_net::pki::{self, admin, rotation};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
@@ -14,6 +15,7 @@ use grapevine_testbed::process::Process;
 use grapevine_testbed::wait::TIMEOUT;
 use shared::ids::{FileId, Version};
 use shared::wire::enrolment::{Admission, Role};
+use shared::wire::labels::Labels;
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
@@ -24,7 +26,8 @@ fn new_ca_discards_old_members_and_invitations() {
     let dir = tempfile::tempdir().unwrap();
     let begin = || pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let (former, folder) = (begin(), dir.path().join("cluster"));
-    admin::invite(dir.path(), &"127.0.0.1:9".parse().unwrap(), Role::Peer, 1, HOUR).unwrap();
+    admin::invite(dir.path(), &"127.0.0.1:9".parse().unwrap(), Terms::new(Role::Peer, 1, HOUR), &Labels::default())
+        .unwrap();
     for file in ["member.json", "authority.key", "../identity.key"] {
         std::fs::remove_file(folder.join(file)).unwrap();
     }

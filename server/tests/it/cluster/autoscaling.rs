@@ -238,7 +238,7 @@ mod slow {
         let mut handles = Vec::new();
         for count in 1..=WAITING {
             let invitation = invitation.clone();
-            handles.push(joins.spawn(async move { pki::join_as(tempdir().unwrap().path(), &invitation, None).await }));
+            handles.push(joins.spawn(async move { pki::join(tempdir().unwrap().path(), &invitation, None).await }));
             eventually("the request waits", async || server.sockets() >= idle + count).await;
         }
         fleet.upload("meanwhile", b"stored").await;

@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::Cluster;
 use grapevine_p2p::peer::observer::Observers;
+use grapevine_p2p::peer::status::StatusConfig;
 use grapevine_p2p::peer::{self, PeerConfig};
 use grapevine_testbed::fleet::{Fleet, cluster_command, states};
 use grapevine_testbed::node::Node;
@@ -68,7 +69,8 @@ async fn forge(member: &Node, exports: &[Export]) -> PeerId {
     let (cluster, contacts) = (Cluster::of(member.dir()).unwrap().unwrap(), vec![member.addr.parse().unwrap()]);
     let config = PeerConfig { contacts, cluster, ..PeerConfig::default() };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let forger = peer::spawn(listener, config, Observers::default(), &tasks).await.unwrap();
+    let forger =
+        peer::spawn(listener, config, StatusConfig::default(), Observers::default(), &[], &tasks).await.unwrap();
     let catalogue = async || forger.known().unwrap().await.unwrap();
     eventually("the member has every file", async || catalogue().await.len() == 5).await;
     let known = catalogue().await;

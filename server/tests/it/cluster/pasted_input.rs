@@ -37,7 +37,7 @@ fn pasted_invitation_and_token_are_accepted() {
 
     let data = fleet.server.dir();
     add_user(data, &ann, UserRole::Admin).unwrap();
-    let token = pasted(&format!("Bearer {}", create_token(data, &ann, false, None).unwrap()));
+    let token = pasted(&format!("Bearer {}", create_token(data, &ann, false, None, Vec::new()).unwrap()));
     save_as_utf16(&data.join("users.json"));
     let is_accepted = || Process::start(&["machines", "--url", &fleet.url, "--token", &token]).wait().success();
     assert!(is_accepted());

@@ -5,12 +5,14 @@ use std::path::Path;
 use std::process::Command;
 
 use grapevine_net::pki::invitation::EncodedInvitation;
+use grapevine_net::pki::open_invitations::Terms;
 use grapevine_net::pki::{self, admin};
 use grapevine_storage::accounts::{add_user, create_token};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::prerequisites::{program, require_root};
 use shared::wire::accounts::UserRole;
 use shared::wire::enrolment::Role;
+use shared::wire::labels::Labels;
 
 use crate::access::secret_of;
 use crate::cluster::{CLUSTER, HOUR, first_member, path_of, run};
@@ -27,11 +29,13 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
     pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let ann = "ann".parse().unwrap();
     add_user(dir.path(), &ann, UserRole::Admin).unwrap();
-    let token = create_token(dir.path(), &ann, false, None).unwrap();
+    let token = create_token(dir.path(), &ann, false, None, Vec::new()).unwrap();
     let mut fleet = Fleet::start(dir, false, 1, &["--log-format", "json"]);
     let data = fleet.server.dir().to_owned();
     let address = "127.0.0.1:9".parse().unwrap();
-    let invitation = EncodedInvitation(admin::invite(&data, &address, Role::Peer, 2, HOUR).unwrap()).to_string();
+    let invitation =
+        EncodedInvitation(admin::invite(&data, &address, Terms::new(Role::Peer, 2, HOUR), &Labels::default()).unwrap())
+            .to_string();
     let mut secrets = vec![secret_of(&token).to_owned(), invitation.clone()];
     secrets.extend(pem_lines(&data.join("identity.key")));
     secrets.extend(pem_lines(&data.join("cluster/authority.key")));

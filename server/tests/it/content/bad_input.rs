@@ -6,7 +6,6 @@ use grapevine_p2p::transfer::MAX_INBOUND_CONNECTIONS;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::{TIMEOUT, eventually};
-use shared::content::delta;
 use shared::content::manifest::Manifest;
 use shared::content::patch::Base;
 use shared::content::scanner::Scanner;
@@ -169,15 +168,15 @@ async fn first_response(fleet: &Fleet, bits: u32, manifest: ManifestHash, reques
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn patch_needs_proof_of_its_base_and_older_peers_still_get_leaves() {
+async fn patch_needs_proof_of_its_base() {
     let fleet = Fleet::open(0, &[]);
     let one = random_bytes(1, 1 << 20);
     let two = [&[!one[0]], &one[1..]].concat();
     fleet.replace(&fleet.upload("a", &one).await, &two).await;
     let [old, new] = [&one, &two].map(|content| manifest_of(content));
     let chunk = new.chunk(0).unwrap();
-    let ask = async |sums: Vec<u8>| {
-        let near = vec![Near { chunk: 0, sums: Blob(sums) }];
+    let ask = async |base: Vec<u8>| {
+        let near = vec![Near { chunk: 0, base: Blob(base) }];
         let chunks = Run { first: 0, count: 1 };
         let request = ContentMessage::AskChunks { request: 1, manifest: new.name(), chunks, near };
         first_response(&fleet, ACCEPTS_ZSTD, new.name(), request).await.follow_bytes()
@@ -190,7 +189,7 @@ async fn patch_needs_proof_of_its_base_and_older_peers_still_get_leaves() {
         wrong[place] ^= 0x80;
         assert_eq!(ask(wrong).await, chunk.len_bytes, "byte {place}");
     }
-    assert_eq!(ask(delta::sums(&one[..chunk.len_bytes as usize])).await, 4096);
+    assert_eq!(ask(vec![0; 16]).await, chunk.len_bytes, "no base at all");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,7 +202,7 @@ async fn moved_ranges_need_proof_of_the_whole_old_version() {
     let [old, new] = [&one, &two].map(|content| manifest_of(content));
     let chunk = new.chunk(0).unwrap();
     let ask = async |base: Base| {
-        let near = vec![Near { chunk: 0, sums: Blob(base.encode()) }];
+        let near = vec![Near { chunk: 0, base: Blob(base.encode()) }];
         let chunks = Run { first: 0, count: 1 };
         let request = ContentMessage::AskChunks { request: 1, manifest: new.name(), chunks, near };
         first_response(&fleet, ACCEPTS_ZSTD, new.name(), request).await.follow_bytes()

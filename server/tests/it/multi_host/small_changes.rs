@@ -41,7 +41,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn small_change_moves_little_once_no_older_host_runs() {
+    async fn small_change_moves_little() {
         let storage = Storage::new();
         let [a, b] = storage.two_hosts(&["--keep-versions", "1"]);
         let workspace = Workspace::new(&a);
@@ -55,9 +55,6 @@ mod slow {
         };
         write_site(&workspace, 4 << 20);
         push("site/first").await;
-        storage.database.query("INSERT INTO hosts (run, seen_at) VALUES ('older', now() + interval '1 hour')");
-        assert!(push("site/d1/new").await > 10 * MIB);
-        storage.database.query("DELETE FROM hosts WHERE run = 'older'");
         assert!(push("site/d2/new").await < MIB);
         assert!(push("site/d3/new").await < MIB);
         assert!(push("site/d3/new").await < MIB);

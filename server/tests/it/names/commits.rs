@@ -20,9 +20,6 @@ use shared::wire::rest::FileOut;
 use crate::content::random_bytes;
 use crate::support::app::assert_problem;
 
-/// Makes a server look like one of release 0.3.0.
-const WITHOUT_IDS: &str = "proxy_set_header Idempotency-Key ''; location ~ ^/(commits|checks)/ { return 404; }";
-
 /// Publishes `app`, with a policy under which a rollout stays open, and deploys it on one machine.
 fn staged_app(fleet: &Fleet, workspace: &Workspace) -> (FileOut, Node) {
     workspace.write("app", "good");
@@ -259,32 +256,5 @@ mod slow {
             catalogue
         };
         slow_commit_outlasts_a_proxy(&fleet, block).await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn retry_is_safe_on_a_server_that_ignores_ids() {
-        let fleet = Fleet::cluster(0, &[]);
-        let workspace = Workspace::new(&fleet);
-        let (_nginx, port) = nginx(fleet.port, &format!("client_max_body_size 0; {WITHOUT_IDS}")).await;
-        workspace.write("mine", random_bytes(1, 2 << 20));
-        workspace.write("later", "later");
-        let outcome = lose_response(port, &workspace, "push mine", &["push later --name mine"]);
-        assert!(outcome.stdout.starts_with("mine v1: published"), "{outcome:?}");
-        assert_eq!(workspace.run("pull mine -"), "later");
-
-        let (app, _machine) = staged_app(&fleet, &workspace);
-        // Behind the second address, a host that remembers IDs answers the question about the attempt.
-        let (_mixed, mixed) = nginx(fleet.port, "proxy_set_header Idempotency-Key '';").await;
-        for port in [port, mixed] {
-            let outcome = lose_response(port, &workspace, "push later --name app", &["rollout abort app"]);
-            assert!(
-                outcome.status == Some(1) && outcome.stderr.contains("see `grapevine history app --url http"),
-                "{outcome:?}"
-            );
-            assert_eq!(stages(&fleet, &app).await.0, StagesState::Aborted);
-        }
-        // Rollouts that ended before the command do not stop its retry.
-        let outcome = lose_response(port, &workspace, "push later --name app", &[]);
-        assert_eq!(outcome.status, Some(0), "{outcome:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Client commands against scripted responses, as from a proxy or a server of another release.
+//! Client commands against scripted responses, as from a proxy or a later server.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -100,20 +100,16 @@ fn forget_searches_all_pages_and_needs_an_unambiguous_name() {
 }
 
 #[test]
-fn legacy_machines_count_in_the_file_list_only_on_request() {
-    let (list, machines) = (ok(&json!([rollout(false)])), ok(&json!([])));
-    let no_releases = problem(404, "no-such-page", "");
-    run(&serve(vec![list.clone(), machines.clone(), no_releases.clone()]).0, "status", 1);
-    run(&serve(vec![list, ok(&rollout(true)), machines, no_releases]).0, "status --accept-legacy", 0);
-}
+fn only_a_request_that_is_safe_to_repeat_is_retried() {
+    let unavailable = || response("503 Service Unavailable", "");
+    let file = json!({"id": "f", "filename": "a", "owner_id": "alice", "version": 1, "size_bytes": 1,
+        "content_type": "text/plain", "content_hash": "", "created_at": "", "updated_at": ""});
 
-#[test]
-fn watch_retries_without_a_format_that_the_server_rejects() {
-    let unknown = problem(422, "invalid", "unknown field");
-    let (url, requests) = serve(vec![unknown.clone(), unknown, problem(500, "internal", "last try")]);
-    assert_error(&url, "watch", 1, "last try");
-    let paths: Vec<_> = requests.try_iter().map(|request| request.split(' ').nth(1).unwrap().to_owned()).collect();
-    assert_eq!(paths, ["/ws?format=9&releases=true", "/ws?format=9", "/ws"]);
+    let (url, requests) = serve(vec![unavailable(), ok(&json!([file])), unavailable(), unavailable()]);
+    let stderr = run(&url, "rollout resume a --user alice", 1).1;
+    assert_eq!(stderr.matches("retrying for up to 15s").count(), 1, "{stderr}");
+    let methods: Vec<_> = requests.try_iter().map(|head| head.split(' ').next().unwrap().to_owned()).collect();
+    assert_eq!(methods, ["GET", "GET", "POST"]);
 }
 
 #[test]
@@ -154,7 +150,7 @@ mod slow {
     fn long_wait_uses_short_polls_of_one_version() {
         let open = ok(&rollout(false));
         let unavailable = response("502 Bad Gateway", "");
-        let no_stages = problem(404, "no-such-page", "");
+        let no_stages = problem(404, "not-found", "");
         let (url, requests) =
             serve(vec![ok(&json!([rollout(false)])), open.clone(), no_stages, open, unavailable, ok(&rollout(true))]);
         run(&url, "status a --wait 1m --accept-legacy", 0);

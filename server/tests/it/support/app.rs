@@ -2,17 +2,21 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
+use grapevine_api::monitor::Host;
+use grapevine_api::monitor::Monitor;
 use grapevine_api::{AppState, HttpConfig, listener, router};
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
+use grapevine_fleet::{Fleet, FleetConfig};
 use grapevine_lab::concurrency::Lab;
 use grapevine_net::pki::Cluster;
-use grapevine_p2p::supervisor::{Supervisor, SupervisorConfig};
 use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::store::{Store, StoreConfig};
+use grapevine_supervisor::supervisor::{Supervisor, SupervisorConfig};
 use grapevine_testbed::wait::{TIMEOUT, eventually};
 use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method, RequestBuilder, Response};
@@ -89,9 +93,17 @@ impl App {
             gossip: Config::default(),
             contents: None,
         };
+        let store = Store::open(dir, config, hub.clone()).await.unwrap();
+        let roster = FleetConfig {
+            server: store.key().peer(),
+            cluster: Cluster::default(),
+            expiry: Duration::from_mins(10),
+            max_connections: 16,
+        };
+        let fleet = Fleet::open(roster, dir.to_owned(), hub.clone(), &tasks).await.unwrap();
         let state = AppState {
-            store: Store::open(dir, config, hub.clone()).await.unwrap(),
-            swarm: Supervisor::new(peers, None, hub.clone(), &tasks),
+            store,
+            swarm: Supervisor::start(peers, None, hub.clone(), fleet, "server".to_owned(), None, &tasks),
             lab: Lab::new(hub.clone()),
             rabbit: None,
             depths: None,
@@ -106,7 +118,7 @@ impl App {
         state.store.start_upkeep(&tasks);
         tasks.spawn(listener::serve(
             listener,
-            router(state.clone(), server::assets::DASHBOARD),
+            router(state.clone(), server::assets::DASHBOARD, &Monitor::new("serve", Host::default())),
             limits,
             None,
             tasks.clone(),

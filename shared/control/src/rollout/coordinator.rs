@@ -24,7 +24,7 @@ const MAX_REASON_BYTES: usize = 2048;
 /// One host's view of the machines that deploy the name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observations {
-    /// Number of them in the roster, including those that are offline or too old to take part.
+    /// Number of them in the roster, including those that are offline.
     pub deploying: usize,
     /// Those that are connected and can take part.
     pub online: BTreeMap<PeerId, Observation>,
@@ -148,7 +148,7 @@ impl Rollout {
             self.recover(stopped_ms, now_ms);
         }
         if observations.serving() > 0 {
-            // The limits then stay fixed, in the form that release 0.3.0 can read.
+            // The limits then stay fixed, although machines go offline.
             self.policy = self.policy.resolved(observations.serving());
         }
         self.observe(observations, now_ms);

@@ -70,8 +70,8 @@ pub struct Seen {
     pub is_held: bool,
     /// Whether an operator has ordered its drain, or has ended that while it is offline.
     pub is_draining: bool,
-    /// Whether `report` is its own, and not converted from the claims of an older peer.
-    pub keeps_slots: bool,
+    /// Whether `report` is its own, and not derived from its stored records.
+    pub has_own_report: bool,
     pub definitions: Definitions,
     pub report: Arc<SlotReport>,
 }
@@ -373,8 +373,7 @@ impl<'a> Gate<'a> {
             // The gravest reason has the remedy.
             obstacle.max(unhealthy).max(of_ahead).max(limit).map_or(Ok(()), Err)?;
 
-            // An older peer does not report which change it has made, so only its version can be proven.
-            if spread.proof == Proof::None && (seen.keeps_slots || change.cause == Cause::Version) {
+            if spread.proof == Proof::None {
                 pool.admit_first(view, id)?;
                 // Under its own policy, a name gets a further version outside a rollout only through a rollback.
                 let is_rollback = name.live.is_some() && view.services.has_policy(name.name);

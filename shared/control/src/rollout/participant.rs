@@ -19,8 +19,6 @@ const REPLACED_GRACE_MS: u64 = 10_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Orders {
     pub latest: Option<TurnOrder>,
-    /// The greatest claim that a server up to Grapevine 0.5.0 has granted.
-    pub granted: u64,
     /// The latest grants, oldest first. Each service that has the name gets its own.
     pub grants: Vec<slot::Grant>,
     /// The latest changes that have reached every online machine.
@@ -34,37 +32,11 @@ pub struct Orders {
     pub urgent: Arc<Vec<(Urgent, u64)>>,
     /// The greatest version that a server has answered an inquiry about, and its answer.
     pub ties: Option<(Version, Vec<Tie>)>,
-    /// The most that any known server can enforce.
-    pub pacing: Pacing,
-}
-
-/// The policies for which a server grants turns.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pacing {
-    None,
-    /// Only a name's own policy. Such a server does not even answer the request for another name's first release.
-    Names,
-    Services,
-    /// It also publishes sets, and answers inquiries about them.
-    #[default]
-    Sets,
-}
-
-impl Pacing {
-    pub fn of_version(version: &str) -> Self {
-        match version.get(.."0.0.".len()) {
-            Some("0.1." | "0.2." | "0.3.") => Self::None,
-            Some("0.4.") => Self::Names,
-            Some("0.5.") => Self::Services,
-            _ => Self::Sets,
-        }
-    }
 }
 
 impl Orders {
     pub fn receive(&mut self, order: TurnOrder, now_ms: u64) {
         self.latest = Some(order);
-        self.granted = self.granted.max(order.granted);
         self.heard_ms = now_ms;
     }
 

@@ -74,7 +74,7 @@ pub struct DeliveryMachine {
     /// One line that explains the state.
     pub detail: String,
     pub machine_state: MachineState,
-    /// When the server last received a report or probe response (RFC 3339).
+    /// When the server last received a report (RFC 3339).
     pub last_seen: Option<String>,
     /// The version of this file that is live on the machine or, if it does not deploy it, the newest that it finished.
     pub current_version: Option<u64>,
@@ -117,6 +117,8 @@ pub enum SkipCause {
     NotAReader,
     /// It deploys a name that has not been published, which may be a mistyped form of this one.
     UnknownName,
+    /// It is `legacy`, and the request accepts that.
+    Legacy,
     /// Its configuration does not select the file. Causes that a later server adds are read as this one.
     #[serde(other)]
     NotSelected,
@@ -126,7 +128,7 @@ pub enum SkipCause {
 pub const UNKNOWN_NAME: &str = "deploys a name that has not been published";
 
 impl DeliveryMachine {
-    /// Returns the word that the other views have for the machine, if the released `state` is too coarse.
+    /// Returns the word that the other views have for the machine, if `state` is too coarse.
     fn finer_word(&self) -> Option<&'static str> {
         match self.state {
             RolloutState::Pending | RolloutState::Fetching | RolloutState::Offline if self.drained => {
@@ -187,6 +189,22 @@ impl DeliveryOut {
     #[must_use]
     pub fn with_counts(self, counts: RolloutCounts) -> Self {
         Self { expected: counts.expected, done: counts.done, complete: counts.is_complete(), counts, ..self }
+    }
+
+    /// Stops expecting the `legacy` machines.
+    #[must_use]
+    pub fn without_legacy(mut self) -> Self {
+        for machine in self.machines.iter_mut().filter(|machine| machine.state == RolloutState::Legacy) {
+            machine.state = RolloutState::Skipped;
+            machine.skipped = Some(SkipCause::Legacy);
+        }
+        self.machines.sort_by_key(|machine| machine.state);
+
+        let mut counts = self.counts;
+        let legacy = std::mem::take(&mut counts.legacy);
+        counts.expected = counts.expected.saturating_sub(legacy);
+        counts.skipped = counts.skipped.saturating_add(legacy);
+        self.with_counts(counts)
     }
 
     /// Returns `OWNER/NAME`.

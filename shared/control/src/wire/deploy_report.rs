@@ -6,7 +6,7 @@ use shared::ids::{FileId, Version};
 use shared::wire::status::{MAX_ITEMS, NameKey};
 use utoipa::ToSchema;
 
-use crate::wire::service::{Membership, Presence, appended};
+use crate::wire::service::{Membership, Presence};
 use crate::wire::trial::RolloutId;
 use crate::wire::turn::{Claim, HoldMark, Need, PolicyRecord};
 use crate::wire::vitals::Check;
@@ -33,11 +33,11 @@ pub struct DeploymentReport {
     pub awaited: Option<String>,
     /// The name's first [`MAX_ITEMS`] deployments.
     pub definitions: Vec<Definition>,
-    /// One for each of `definitions`. Empty up to Grapevine 0.4.0.
-    #[serde(default, deserialize_with = "appended")]
+    /// One for each of `definitions`. Empty in a record that Grapevine 0.4.0 has stored.
+    #[serde(default)]
     pub memberships: Vec<Membership>,
-    /// What the operator should know although nothing has failed. Empty up to Grapevine 0.5.0.
-    #[serde(default, deserialize_with = "appended")]
+    /// What the operator should know although nothing has failed.
+    #[serde(default)]
     pub warnings: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! The whole state file of a deployment. Release 0.2.0 reads the part that it knows.
+//! The whole state file of a deployment.
 
 use serde::{Deserialize, Serialize};
 use shared::ids::{ContentHash, FileId, Version};
@@ -30,8 +30,8 @@ pub struct State {
     /// How often the peer has started with the pending release unfinished, and has come to its reload.
     #[serde(default)]
     pub restarts: u32,
-    /// For Grapevine 0.5.0: whether `drain` may have run, and `undrain` has to wait for this deployment's health check.
-    #[serde(default)]
+    /// Whether `drain` may have run. It is only read, from a file of Grapevine 0.5.0 or earlier, which has no `service`.
+    #[serde(default, skip_serializing)]
     pub must_undrain: bool,
     /// Whether the pending release has passed its health check, so that `undrain` may have run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

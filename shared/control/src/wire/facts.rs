@@ -67,7 +67,7 @@ pub enum HealthState {
 pub struct ActivityOut {
     pub state: ActivityState,
     pub purpose: Purpose,
-    /// While it updates or reverts. Peers up to Grapevine 0.6.0 report none.
+    /// While it updates or reverts.
     pub step: Option<Step>,
     /// Why it has failed, or why the latest check of a starting service has. The first line is the headline.
     pub error: Option<String>,
@@ -117,7 +117,7 @@ pub struct Changing {
     pub activity: ActivityOut,
 }
 
-/// A service or an artifact on all its machines, including the held ones. Servers up to Grapevine 0.6.0 send none.
+/// A service or an artifact on all its machines, including the held ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FleetFacts {
     /// Numbers of machines. Each machine counts once.

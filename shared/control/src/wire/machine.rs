@@ -35,7 +35,7 @@ pub struct MachineOut {
     pub version: Option<String>,
     /// Whether the peer runs in the server's process.
     pub local: bool,
-    /// Whether the peer is too old to report.
+    /// Whether the server refuses its reports, because it runs a release before Grapevine 0.7.0.
     pub legacy: bool,
     /// Whether the machine is forgotten automatically after it disappears.
     pub ephemeral: bool,
@@ -73,7 +73,7 @@ pub struct MachineOut {
     /// Omitted unless an operator has drained the machine, and it is not back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainOut>,
-    /// Empty up to Grapevine 0.3.0. Only admins and viewers see the deployments of other users' names.
+    /// Only admins and viewers see the deployments of other users' names.
     #[serde(default)]
     #[schema(inline)]
     pub deployments: Vec<Definition>,

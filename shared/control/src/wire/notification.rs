@@ -73,7 +73,7 @@ pub struct Absent {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    #[serde(flatten, serialize_with = "split", deserialize_with = "join")]
+    #[serde(flatten, serialize_with = "store_messages", deserialize_with = "load_messages")]
     pub messages: VecDeque<Notification>,
     /// Since when the receiver has answered every attempt with a problem that may pass.
     pub deferred_since_ms: Option<u64>,
@@ -98,28 +98,19 @@ pub struct Announced {
     pub relapses: u32,
 }
 
-/// Grapevine 0.5.0 could load no backlog with an event that it does not know. It ignores a second list instead.
-#[derive(Serialize, Deserialize)]
-struct StoredMessages<T> {
-    messages: VecDeque<T>,
-    /// Each with its position among all messages.
-    #[serde(default = "Vec::new")]
-    more_messages: Vec<(usize, T)>,
+#[derive(Deserialize)]
+struct StoredMessages {
+    messages: VecDeque<Notification>,
+    /// Grapevine 0.6.0 and 0.7.0 store some events here, each with its position among all messages.
+    #[serde(default)]
+    more_messages: Vec<(usize, Notification)>,
 }
 
-fn split<S: Serializer>(all: &VecDeque<Notification>, serializer: S) -> Result<S::Ok, S::Error> {
-    let mut stored = StoredMessages { messages: VecDeque::new(), more_messages: Vec::new() };
-    for (position, message) in all.iter().enumerate() {
-        if matches!(message.event, NotifyEvent::MachinesOffline | NotifyEvent::MachinesOnline) {
-            stored.more_messages.push((position, message));
-        } else {
-            stored.messages.push_back(message);
-        }
-    }
-    stored.serialize(serializer)
+fn store_messages<S: Serializer>(messages: &VecDeque<Notification>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map([("messages", messages)])
 }
 
-fn join<'de, D: Deserializer<'de>>(deserializer: D) -> Result<VecDeque<Notification>, D::Error> {
+fn load_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<VecDeque<Notification>, D::Error> {
     let StoredMessages { mut messages, more_messages } = StoredMessages::deserialize(deserializer)?;
     for (position, message) in more_messages {
         messages.insert(position.min(messages.len()), message);

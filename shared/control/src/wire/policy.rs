@@ -165,7 +165,7 @@ impl Policy {
         self.parallel_limit().of(total).max(1)
     }
 
-    /// Returns the policy with its limits as numbers, which is the form that release 0.3.0 can read.
+    /// Returns the policy with its limits as numbers of machines.
     #[must_use]
     pub fn resolved(&self, total: usize) -> Self {
         let number = |count: usize| Limit::Machines(u32::try_from(count).unwrap_or(u32::MAX));

@@ -1,6 +1,6 @@
 //! The responses to `GET /ready`.
 //!
-//! Released clients cannot parse `conditions` if it has a name that they do not know, so later conditions have fields of
+//! A client of Grapevine 0.7.0 cannot parse `conditions` if it has a name that it does not know, so later conditions have fields of
 //! their own.
 
 use serde::{Deserialize, Serialize};
@@ -58,27 +58,27 @@ pub struct ReceiverCondition {
 }
 
 /// The response of the operations listener, which has no authentication. It contains no names or addresses.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct OpsReady {
     pub ready: bool,
     /// Why the process is not ready. `null` if it is.
-    pub reason: Option<&'static str>,
+    pub reason: Option<String>,
     pub conditions: Vec<OpsCondition>,
-    /// The active conditions that Grapevine 0.2.0 does not know.
+    /// The active conditions that the event stream does not carry.
     pub more_conditions: Vec<OpsCondition>,
 }
 
 /// An active health problem, without its description.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct OpsCondition {
-    name: &'static str,
-    severity: Severity,
+    pub name: String,
+    pub severity: Severity,
     /// Path on this listener of the condition's section in the troubleshooting page.
-    docs: String,
+    pub docs: String,
 }
 
 impl From<ConditionCode> for OpsCondition {
     fn from(condition: ConditionCode) -> Self {
-        Self { name: condition.code(), severity: condition.severity(), docs: condition.docs() }
+        Self { name: condition.code().to_owned(), severity: condition.severity(), docs: condition.docs() }
     }
 }

@@ -67,12 +67,6 @@ pub struct ReleaseOut {
     /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
     #[serde(default)]
     pub held: Vec<String>,
-    /// Under a policy, the names of the machines that are too old to wait for a turn in a rollback.
-    #[serde(default)]
-    pub unpaced: Vec<String>,
-    /// The machines that are too old to shorten a port drain under `now`. Omitted if there are none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unhurried: Vec<String>,
     /// The groups of those `services` whose machines deploy different names. Omitted in `GET /releases`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<ServiceGroup>,

@@ -173,8 +173,7 @@ pub struct StagesOut {
     /// Why the next machine gets no trial, or no turn to revert, if that may last until an operator acts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Wait>,
-    /// Whether a machine counts against the limit until it is back in service. Servers up to Grapevine 0.5.0 omit it.
-    #[serde(default)]
+    /// Always `true`. Without it, a client of Grapevine 0.7.0 warns that the server does not keep to `max-parallel`.
     pub keeps_slots: bool,
     /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
     #[serde(default)]
@@ -193,7 +192,6 @@ impl StagesOut {
 
     /// Names the versions that the machines in `reverting` return to, such as `v1 or v2`.
     pub fn revert_targets(&self) -> String {
-        // Servers up to Grapevine 0.4.0 send none.
         let versions = if self.reverting_to.is_empty() { &[self.base_version] } else { self.reverting_to.as_slice() };
         versions.iter().map(|version| format!("v{version}")).collect::<Vec<_>>().join(" or ")
     }

@@ -1,11 +1,6 @@
 //! The services that a machine reports, and their form in the REST API.
 
-use std::fmt;
-use std::marker::PhantomData;
-
-use serde::de::value::SeqAccessDeserializer;
-use serde::de::{SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use shared::wire::status::NameKey;
 use utoipa::ToSchema;
 
@@ -44,27 +39,4 @@ pub struct ServiceOut {
     pub name: String,
     /// Its names, each as `OWNER/NAME`.
     pub deployments: Vec<String>,
-}
-
-/// Reads a list at the end of a message, which older peers do not send.
-pub(super) fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
-    let mut has_begun = false;
-    let read = deserializer.deserialize_seq(List(&mut has_begun, PhantomData));
-    if has_begun { read } else { Ok(Vec::new()) }
-}
-
-/// Notes that the list is there, so that a damaged one is not taken for an absent one.
-struct List<'a, T>(&'a mut bool, PhantomData<T>);
-
-impl<'de, T: Deserialize<'de>> Visitor<'de> for List<'_, T> {
-    type Value = Vec<T>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a list")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Self::Value, A::Error> {
-        *self.0 = true;
-        Vec::deserialize(SeqAccessDeserializer::new(items))
-    }
 }

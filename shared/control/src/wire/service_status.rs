@@ -6,7 +6,7 @@ use shared::wire::fleet::MachineState;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
-use crate::wire::facts::{FleetFacts, HealthState, MachineFacts};
+use crate::wire::facts::{FleetFacts, MachineFacts};
 use crate::wire::machine::RunningOut;
 use crate::wire::verdict::{Verdict, VerdictState};
 use crate::wire::wait::Wait;
@@ -25,9 +25,8 @@ pub struct ServiceStatus {
     /// Omitted if all its machines deploy the same names, and in `GET /services`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<ServiceGroup>,
-    /// The machines that are too old to shorten a port drain under `now`. Servers up to Grapevine 0.6.0 send none, and ignore `now`.
-    #[serde(default)]
-    pub unhurried: Option<Vec<String>>,
+    /// Always empty. Without it, a client of Grapevine 0.7.0 warns that the server ignores `now`.
+    pub unhurried: Vec<String>,
     /// Sorted by state and name. Empty in `GET /services`.
     pub machines: Vec<ServiceMachine>,
 }
@@ -89,39 +88,4 @@ pub enum RestartState {
     /// It has restarted and is unhealthy, or its `drain` fails.
     Failed,
     Done,
-}
-
-impl ServiceStatus {
-    /// Derives the facts from the verdicts, if the server is too old to send them.
-    #[must_use]
-    pub fn with_facts(mut self) -> Self {
-        if self.facts.total() == 0 {
-            self.machines.iter_mut().for_each(|machine| machine.facts = machine.implied_facts());
-            let facts = FleetFacts::of(self.machines.iter().map(|it| (it.id, it.name.as_str(), &it.facts)));
-            self.facts = FleetFacts { missing: self.verdict.missing.clone(), ..facts };
-        }
-        self
-    }
-}
-
-impl ServiceMachine {
-    fn implied_facts(&self) -> MachineFacts {
-        let health = match (self.state, self.machine_state, self.healthy) {
-            (VerdictState::Drained, ..) => HealthState::Drained,
-            (_, MachineState::Offline, _) => HealthState::Offline,
-            (_, MachineState::Stopped, _) => HealthState::Stopped,
-            (VerdictState::Unstarted, ..) => HealthState::NotStarted,
-            (.., Some(true)) => HealthState::Healthy,
-            (.., Some(false)) => HealthState::Unhealthy,
-            (.., None) => HealthState::Unknown,
-        };
-        MachineFacts {
-            health,
-            reason: self.detail.clone(),
-            runs: self.runs.clone(),
-            held: self.held,
-            drifted: self.state == VerdictState::Drifted,
-            ..MachineFacts::default()
-        }
-    }
 }

@@ -6,7 +6,6 @@ use shared::wire::status::{MAX_FRAME_BYTES, NameKey};
 use shared::wire::zone::Zone;
 
 use crate::wire::mark::HoldMark;
-use crate::wire::service::appended;
 use crate::wire::trial::RolloutId;
 use crate::wire::vitals::Vitals;
 
@@ -21,14 +20,13 @@ pub struct SlotReport {
     pub unread: Vec<NameKey>,
 }
 
-/// A [`SlotReport`] on the wire. An older server skips fields only at the end of a frame, so the vitals are there.
+/// A [`SlotReport`] on the wire. The vitals follow the services instead of being inside them.
 #[derive(Serialize, Deserialize)]
 struct SlotFrame {
     serial: u64,
     services: Vec<ServiceReport>,
     unread: Vec<NameKey>,
-    /// One for each name of each service. Empty up to Grapevine 0.6.0.
-    #[serde(default, deserialize_with = "appended")]
+    /// One for each name of each service.
     vitals: Vec<Option<Vitals>>,
 }
 
@@ -92,7 +90,7 @@ pub struct NameReport {
     pub restarted: Option<u64>,
     /// The version whose ties it needs to know.
     pub inquires: Option<Version>,
-    /// `None` up to Grapevine 0.6.0.
+    /// `None` if the report would not fit in a frame with them.
     #[serde(skip)]
     pub vitals: Option<Vitals>,
 }

@@ -14,10 +14,8 @@ use crate::wire::trial::RolloutId;
 
 /// The value of [`TurnOrder::delay_ms`] with which a machine never proceeds without a server.
 pub const ENDLESS_MS: u64 = u64::MAX;
-/// How long a server up to Grapevine 0.5.0 counts a slot whose machine is silent.
-const LEGACY_TURN_MS: u64 = 600_000;
 
-/// One name's view of its service's request or slot. Up to Grapevine 0.5.0, there is no other.
+/// One name's view of its service's request or slot. Unlike a slot report, a server stores it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// Grows with each request and across restarts, so that a host can tell an old report from a new one.
@@ -39,13 +37,13 @@ pub enum Need {
     Wanted,
 }
 
-/// A name's policy status and granted turn. A server repeats this message while the machine waits.
+/// Whether a name needs turns. A server repeats this message while the machine waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TurnOrder {
     pub name: NameKey,
     /// `None` if no name of the service has a policy. Otherwise, how much longer the machine waits once no server responds.
     pub delay_ms: Option<u64>,
-    /// The number of the claim that may proceed, or 0.
+    /// Always 0. The field keeps its place in the encoding.
     pub granted: u64,
 }
 
@@ -72,28 +70,28 @@ pub struct Turns {
     pub urgent_rollout: Option<RolloutId>,
 }
 
-/// Servers up to Grapevine 0.5.0 read and write only the first three fields, and may share the database.
-#[derive(Serialize, Deserialize)]
+/// Grapevine 0.5.0 stored only the first three fields.
+#[derive(Default, Serialize, Deserialize)]
 struct StoredTurns {
-    holders: BTreeMap<PeerId, LegacyTurn>,
+    /// Written as an empty map, without which a host of Grapevine 0.7.0 on the same database cannot read the turns.
+    holders: BTreeMap<PeerId, StoredHolder>,
     urgent_until_ms: u64,
-    #[serde(default)]
+    #[serde(default, skip_serializing)]
     siblings: BTreeSet<NameKey>,
     slots: Option<Vec<Slot>>,
     urgent_rollout: Option<RolloutId>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
-struct LegacyTurn {
+#[derive(Serialize, Deserialize)]
+struct StoredHolder {
     zone: Option<Zone>,
-    deadline_ms: u64,
     claim: Option<u64>,
     trial: Option<RolloutId>,
 }
 
 impl From<StoredTurns> for Turns {
     fn from(StoredTurns { holders, urgent_until_ms, siblings, slots, urgent_rollout }: StoredTurns) -> Self {
-        let convert = |(machine, turn): (PeerId, LegacyTurn)| {
+        let convert = |(machine, turn): (PeerId, StoredHolder)| {
             let claim = turn.claim.map(|number| Purpose::Turn { number, soak_ms: None });
             let trial = turn.trial.map(|rollout| Purpose::Trial { rollout, attempt: 0 });
             let group = Vec::from_iter(siblings.clone());
@@ -117,22 +115,7 @@ impl From<StoredTurns> for Turns {
 
 impl From<Turns> for StoredTurns {
     fn from(Turns { slots, urgent_until_ms, urgent_rollout }: Turns) -> Self {
-        let mut holders: BTreeMap<_, LegacyTurn> = BTreeMap::new();
-        for slot in &slots {
-            let turn = holders.entry(slot.machine).or_default();
-            turn.zone.clone_from(&slot.zone);
-            turn.deadline_ms = slot.since_ms.saturating_add(LEGACY_TURN_MS);
-            match slot.purpose {
-                Purpose::Turn { number, .. } => turn.claim = turn.claim.max(Some(number)),
-                Purpose::Trial { rollout, .. } => turn.trial = Some(rollout),
-                Purpose::Unknown => {}
-            }
-        }
-
-        let others =
-            |slot: &Slot| slot.group.iter().copied().filter(|it| slot.names.first() != Some(it)).collect::<Vec<_>>();
-        let siblings = slots.iter().flat_map(others).collect();
-        Self { holders, urgent_until_ms, siblings, slots: Some(slots), urgent_rollout }
+        Self { urgent_until_ms, slots: Some(slots), urgent_rollout, ..Self::default() }
     }
 }
 
@@ -180,5 +163,16 @@ impl HoldOut {
         let user = self.user.as_ref().map(|user| format!(" by {user}")).unwrap_or_default();
         let message = self.message.as_ref().and_then(|it| it.lines().next()).map(|line| format!(": {line}"));
         shared::format::printable(&format!("held{user}{}", message.unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_turns_have_the_key_that_another_host_requires() {
+        let stored = serde_json::to_value(Turns::default()).unwrap();
+        assert_eq!(stored["holders"], serde_json::json!({}));
     }
 }

@@ -40,7 +40,7 @@ pub enum VerdictState {
     Held,
     /// No machine deploys it.
     Undeployed,
-    /// States that a later server adds are read as this one. Servers up to Grapevine 0.5.0 send none.
+    /// States that a later server adds are read as this one.
     #[default]
     #[serde(other)]
     Unknown,

@@ -7,23 +7,16 @@ use crate::gossip::node::Node;
 impl Node {
     /// Returns whether the node has neighbours, and its catalogue has matched that of each one at least once.
     pub fn has_caught_up(&self) -> bool {
-        let sources = self.sources();
+        let sources = self.rt.links.neighbour_links();
         !sources.is_empty() && sources.into_iter().all(|link| self.has_matched(link))
     }
 
     pub(super) fn compare_catalogues(&mut self) {
-        for link in self.sources() {
+        for link in self.rt.links.neighbour_links() {
             if !self.has_matched(link) {
                 liveness::probe(link, &mut self.rt);
             }
         }
-    }
-
-    /// Returns the neighbours whose entries this node accepts.
-    fn sources(&self) -> Vec<LinkId> {
-        let mut links = self.rt.links.neighbour_links();
-        links.retain(|link| !self.updates.requires_signatures() || self.supports_signatures(*link));
-        links
     }
 
     fn has_matched(&self, link: LinkId) -> bool {

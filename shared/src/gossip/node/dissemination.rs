@@ -49,7 +49,6 @@ impl Node {
         if outcome == UpdateOutcome::Applied {
             let signed = incoming.signature.and_then(|_| self.updates.signatures.of(incoming.update)).cloned();
             let payload = signed.map_or_else(|| Payload::Update(incoming.update.clone()), Payload::Signed);
-            self.copy_to_older_peers(&payload);
             self.tree.publish(payload, self.rt.now, &mut self.rt.rng);
         }
         outcome
@@ -75,11 +74,9 @@ impl Node {
             Payload::Record(_) | Payload::Suspect(_) | Payload::Beacon | Payload::Unknown(_) => None,
         };
         let outcome = incoming.map(|incoming| self.merge(incoming, Some((from, Some(hops)))));
-        match outcome {
-            // The ID stays unrecorded, so that a forgery cannot displace the real broadcast.
-            Some(UpdateOutcome::Refused(_)) if self.updates.requires_signatures() => return,
-            Some(UpdateOutcome::Applied) => self.copy_to_older_peers(&pushed.payload),
-            Some(UpdateOutcome::Refused(_) | UpdateOutcome::Known) | None => {}
+        // The ID stays unrecorded, so that a forgery cannot displace the real broadcast.
+        if matches!(outcome, Some(UpdateOutcome::Refused(_))) && self.updates.requires_signatures() {
+            return;
         }
         let first_time = self.tree.note(id, self.rt.now);
         let news = match &pushed.payload {

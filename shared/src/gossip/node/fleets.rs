@@ -42,7 +42,6 @@ impl Node {
             return true;
         };
 
-        // Released programs match `Reason` exhaustively, so it cannot gain a variant.
         let reason = Reason::Told(separation.to_string());
         if separation == Separation::OtherFleet {
             self.refused_fleet = Some(addr);

@@ -1,4 +1,4 @@
-//! Signature enforcement, and the exchange of updates with peers that do or do not support signatures.
+//! Signature enforcement, and the exchange of signed updates.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::gossip::io::LinkId;
 use crate::gossip::node::Node;
 use crate::gossip::reconcile;
 use crate::gossip::signatures::Verifier;
-use crate::wire::peer::{Claim, Payload, PeerMessage, Set, Wanted};
+use crate::wire::peer::{Claim, PeerMessage, Set, Wanted};
 use crate::wire::signed::{Signature, SignedUpdate};
 use crate::wire::update::FileUpdate;
 
@@ -49,31 +49,15 @@ impl Node {
         }
     }
 
-    /// Sends a signed broadcast's update to the neighbours that would forward it without applying it.
-    pub(super) fn copy_to_older_peers(&mut self, payload: &Payload) {
-        let Payload::Signed(signed) = payload else { return };
-        let mut older = self.rt.links.neighbour_links();
-        older.retain(|link| !self.supports_signatures(*link) && !self.tree.is_congested(*link));
-        if !older.is_empty() {
-            self.rt.send(older, PeerMessage::State { entries: vec![signed.update.clone()], rest: None });
-        }
-    }
-
     pub(super) fn on_claims(&mut self, link: LinkId, set: Set, claims: &[Claim]) {
         let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
-        if !self.is_signed(set) || self.supports_signatures(link) {
-            return self.anti_entropy.claimed(link, set, claims, sets, &mut self.rt);
-        }
-        // Respond, but fetch nothing: this peer's entries would arrive unsigned.
-        for message in reconcile::messages(set, reconcile::answer(sets.catalogue, claims).claims) {
-            self.rt.send(vec![link], message);
-        }
+        self.anti_entropy.claimed(link, set, claims, sets, &mut self.rt);
     }
 
     pub(super) fn on_request(&mut self, link: LinkId, set: Set, wanted: &[Wanted]) {
         let sets = Sets { catalogue: self.updates.trusted(), census: &self.census };
         let is_peer = self.rt.links.get(link).is_some_and(|link| link.role.peer().is_some());
-        if !(self.is_signed(set) && is_peer && self.supports_signatures(link)) {
+        if !(self.is_signed(set) && is_peer) {
             return anti_entropy::on_request(link, set, wanted, sets, &mut self.rt);
         }
         for wanted in wanted {
@@ -85,9 +69,5 @@ impl Node {
 
     fn is_signed(&self, set: Set) -> bool {
         set == Set::Catalogue && self.updates.requires_signatures()
-    }
-
-    pub(super) fn supports_signatures(&self, link: LinkId) -> bool {
-        self.rt.links.get(link).is_some_and(|link| link.signatures)
     }
 }

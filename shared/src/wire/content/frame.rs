@@ -7,7 +7,7 @@
 
 use crate::ids::ClusterName;
 use crate::wire::content::{
-    Blob, ContentMessage, Held, MAX_ASKED_PAGES, MAX_NEAR, MAX_REASON_BYTES, MAX_RUNS, MAX_SUMS_BYTES, Near, Run,
+    Blob, ContentMessage, Held, MAX_ASKED_PAGES, MAX_BASE_BYTES, MAX_NEAR, MAX_REASON_BYTES, MAX_RUNS, Near, Run,
 };
 use crate::wire::manifest::{MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LEVEL_BYTES, MAX_PAGES};
 
@@ -143,8 +143,6 @@ kinds! {
      18 "already_sent" AlreadySent { request, chunks } = (request, chunks), check_runs(chunks);
     128 "chunks"      Chunks { len_bytes, request, chunks } = (len_bytes, request, chunks),
                       check_chunks(*chunks).and(limit("payload", *len_bytes, MAX_BULK_BYTES));
-    129 "leaves"      Leaves { len_bytes, request, chunk, leaves } = (len_bytes, request, chunk, leaves),
-                      check_runs(leaves).and(limit("payload", *len_bytes, MAX_BULK_BYTES));
     130 "compressed"  Compressed { len_bytes, request, chunk } = (len_bytes, request, chunk),
                       limit("payload", *len_bytes, MAX_BULK_BYTES);
 }
@@ -170,7 +168,7 @@ fn check_runs(runs: &[Run]) -> Result<(), ContentError> {
 
 fn check_near(chunks: Run, near: &[Near]) -> Result<(), ContentError> {
     limit("delta base list", near.len(), MAX_NEAR)?;
-    near.iter().try_for_each(|near| limit("leaf checksum list", near.sums.0.len(), MAX_SUMS_BYTES))?;
+    near.iter().try_for_each(|near| limit("patch base", near.base.0.len(), MAX_BASE_BYTES))?;
     let is_ordered = near.is_sorted_by(|one, next| one.chunk < next.chunk);
     let is_requested = near.iter().all(|near| (chunks.first..chunks.end()).contains(&near.chunk));
     if is_ordered && is_requested { Ok(()) } else { Err(ContentError::Order) }

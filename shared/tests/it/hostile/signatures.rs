@@ -8,7 +8,7 @@ use shared::gossip::fingerprint_tree::Entry as _;
 use shared::gossip::io::{Input, LinkId, NodeEvent, Output};
 use shared::gossip::signatures::Verifier;
 use shared::rng::Rng;
-use shared::wire::peer::{Claim, Feature, Hello, Payload, PeerMessage, Purpose, SIGNATURES, Set, Wanted};
+use shared::wire::peer::{Feature, Hello, Payload, PeerMessage, Purpose, SIGNATURES, Set, Wanted};
 use shared::wire::signed::{Signature, SignedUpdate};
 
 use crate::hostile::harness::{Harness, addr, broadcast, hello, peer, sent, update, update_broadcast};
@@ -117,21 +117,6 @@ fn revoked_entry_is_kept_but_not_shared_until_signed_again() {
     assert!(matches!(outputs.as_slice(), [Output::PersistSigned { .. }]), "applied again: {outputs:?}");
     assert_eq!(request_file(&mut harness, link), [page(vec![signed(2, 3)])]);
     assert_eq!(harness.node.stale_signatures().count(), 0);
-}
-
-#[test]
-fn peer_without_signatures_receives_updates_but_is_no_source() {
-    let (mut harness, link) = node();
-    trust(&mut harness, 1);
-    let (older, plain) = (harness.honest(), PeerMessage::State { entries: vec![update("f", 1).into()], rest: None });
-    let outputs = harness.deliver(link, broadcast(1, 1, Payload::Signed(signed(1, 1))));
-    assert!(sent(&outputs).any(|(to, message)| to == [older] && *message == plain));
-    assert_eq!(request_file(&mut harness, older), [plain]);
-    for (from, is_source) in [(older, false), (link, true)] {
-        let offer = PeerMessage::Reconcile(Set::Catalogue, vec![Claim::Missing(vec![(update("g", 1).key(), 1)])]);
-        let outputs = harness.deliver(from, offer);
-        assert_eq!(sent(&outputs).any(|(_, message)| matches!(message, PeerMessage::Request(..))), is_source);
-    }
 }
 
 #[test]

@@ -460,6 +460,10 @@ mod tests {
         Topology { peers, links: links.to_vec(), parts: Vec::new(), wave: None }
     }
 
+    fn graph(topology: Topology) -> Graph {
+        Graph { topology, ..Graph::default() }
+    }
+
     fn run(scene: &mut Scene, from_ms: u32, frames: u32) -> Option<u32> {
         (0..frames).find(|frame| !scene.step(f64::from(from_ms + frame * 16)))
     }
@@ -467,9 +471,9 @@ mod tests {
     #[test]
     fn animation_settles() {
         let mut scene = Scene::default();
-        scene.arrange(&topology(5, &[]), SIZE, false);
+        scene.show(&graph(topology(5, &[])), SIZE, false);
         assert_eq!(run(&mut scene, 1000, 2), Some(0), "the initial layout is not animated");
-        scene.arrange(&topology(6, &[]), SIZE, false);
+        scene.show(&graph(topology(6, &[])), SIZE, false);
         assert!(scene.step(1100.0));
         assert!(run(&mut scene, 1116, 120).is_some());
     }
@@ -479,14 +483,14 @@ mod tests {
         let mut scene = Scene::default();
         let [a, b, c, d] = [1, 2, 3, 4].map(|n| PeerId([n; 32]));
         let mut shown = topology(4, &[(a, b), (b, c)]);
-        scene.arrange(&shown, SIZE, true);
+        scene.show(&graph(shown.clone()), SIZE, true);
         let before = scene.nodes.clone();
         let mut propagation = Propagation { links: vec![(a, b)], ..Propagation::default() };
         for (peer, after) in [(a, Some(0)), (b, Some(40)), (c, None)] {
             propagation.told.put(peer, PeerProgress { after, held_percent: 0 });
         }
         shown.wave = Some(propagation);
-        scene.arrange(&shown, SIZE, true);
+        scene.show(&graph(shown.clone()), SIZE, true);
         let at = |peer| scene.nodes.get(&peer).unwrap().at;
         assert!(at(a).reach < at(b).reach && at(b).reach < at(c).reach && at(c).reach <= at(d).reach);
         assert!(before.entries().iter().all(|(peer, node)| (at(*peer).turn - node.at.turn).abs() < 1e-9));
@@ -514,7 +518,7 @@ mod tests {
     #[test]
     fn hit_test_finds_nearby_peer() {
         let mut scene = Scene::default();
-        scene.arrange(&topology(5, &[]), SIZE, true);
+        scene.show(&graph(topology(5, &[])), SIZE, true);
         for (peer, node) in scene.nodes.entries() {
             let Point { x, y } = node.at.from(scene.middle());
             assert_eq!(scene.peer_at(Point { x: x + 5.0, y: y - 5.0 }), Some(*peer));
@@ -525,7 +529,7 @@ mod tests {
     #[test]
     fn lasso_selects_enclosed_peers() {
         let mut scene = Scene::default();
-        scene.arrange(&topology(9, &[]), SIZE, true);
+        scene.show(&graph(topology(9, &[])), SIZE, true);
         let left = [(0.0, 0.0), (300.0, 0.0), (300.0, 400.0), (0.0, 400.0)].map(|(x, y)| Point { x, y });
         let found = scene.peers_within(&left);
         let is_left = |peer: &PeerId| scene.nodes.get(peer).unwrap().at.from(scene.middle()).x < 300.0;
@@ -538,7 +542,7 @@ mod tests {
     fn messages_animate_once_in_hop_order() {
         let mut scene = Scene::default();
         let (a, b) = (PeerId([1; 32]), PeerId([2; 32]));
-        scene.arrange(&topology(2, &[(a, b)]), SIZE, true);
+        scene.show(&graph(topology(2, &[(a, b)])), SIZE, true);
         scene.launch(0.0, (a, b), 1, true);
         scene.launch(0.0, (b, a), 2, false);
         assert!(scene.step(HOP_MS / 2.0));
@@ -553,7 +557,7 @@ mod tests {
     fn dangling_links_and_excess_particles_are_dropped() {
         let mut scene = Scene::default();
         let (a, b) = (PeerId([1; 32]), PeerId([9; 32]));
-        scene.arrange(&topology(2, &[(a, b)]), SIZE, true);
+        scene.show(&graph(topology(2, &[(a, b)])), SIZE, true);
         assert!(scene.links.is_empty());
         scene.launch(0.0, (a, b), 1, true);
         for _ in 0..1000 {

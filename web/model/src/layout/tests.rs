@@ -10,7 +10,7 @@ use super::overlay::Mark;
 use super::scene::{COMPONENT_RADIUS, Graph, PeerProgress, Propagation, Scene, ServerComponent, Topology};
 use super::status::Status;
 use super::zones::Zones;
-use super::{Point, Polar, Size, Slots, clockwise, sine};
+use super::{Point, Polar, Size, Slots, sine};
 
 const DESKTOP: Size = Size { width: 1100.0, height: 720.0 };
 const LAPTOP: Size = Size { width: 724.0, height: 500.0 };
@@ -274,14 +274,6 @@ fn sine_is_accurate_to_a_pixel() {
         let turn = f64::from(percent) / 100.0;
         assert!((sine(turn) - (std::f64::consts::TAU * turn).sin()).abs() < 0.0017, "{percent}");
     }
-}
-
-#[test]
-fn clockwise_sorts_by_angle() {
-    let slots = Slots::fit(300, 100.0);
-    let turns: Vec<_> =
-        clockwise((0..300).rev()).into_iter().map(|at| slots.place(299 - super::count(at)).turn).collect();
-    assert!(turns.len() == 300 && turns.is_sorted(), "{turns:?}");
 }
 
 #[test]

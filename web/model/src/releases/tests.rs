@@ -338,6 +338,6 @@ fn large_fleet_is_grouped_by_zone_and_only_its_exceptions_are_named() {
     let mut scene = Scene::default();
     scene.overlay = map::overlay(&release, &peers);
     scene.show(&graph, Size { width: 800.0, height: 600.0 }, true);
-    let labels = labels::place(&scene, &std::collections::BTreeSet::new(), 13.0, false);
+    let labels = labels::annotate(&scene, &std::collections::BTreeSet::new(), 13.0, false).labels;
     assert_eq!(labels.iter().map(|label| &*label.text).collect::<Vec<_>>(), ["failed-0", "v6 failed"]);
 }

@@ -125,12 +125,11 @@ mod tests {
         }
 
         #[test]
-        fn rows_are_limited_after_the_search() {
+        fn search_matches_names_and_states() {
             let machines: Vec<_> = (0..1000).map(|n| machine(&format!("web-{n}"), "fetching", None)).collect();
-            let delivery = delivery(&machines).into();
-            let rows =
-                |search| render(crate::views::rollout::table(&delivery, search, 50)).matches("value=\"25\"").count();
-            assert_eq!(["", "WEB-999", "fetching", "failed"].map(rows), [50, 1, 50, 0]);
+            let delivery = delivery(&machines);
+            let rows = |search| crate::fleet::matching_delivery_rows(&delivery, search).len();
+            assert_eq!(["", "WEB-999", "fetching", "failed"].map(rows), [1000, 1, 1000, 0]);
         }
 
         #[test]

@@ -102,7 +102,13 @@ mod tests {
             fleet.deliver(1);
             let error = Some("check failed".to_owned());
             fleet.emit(Event::MachineFinished { peer: peer(1), file: fleet.file.clone(), version: V1, error });
-            let html = render(log(&fleet.model, fleet.overview().log.iter(), &|_| "nginx".to_owned(), 0, false));
+            let html = render(rows(
+                &fleet.model,
+                fleet.overview().log.iter().map(LogEntry::Event),
+                &|_| "nginx".to_owned(),
+                0,
+                false,
+            ));
             for step in ["nginx v1 was announced to web-1", "web-1 downloaded nginx v1", "nginx v1 failed on web-1"] {
                 assert!(html.contains(step), "{html}");
             }

@@ -147,6 +147,8 @@ mod tests {
     use crate::views::{events, render, trace};
 
     mod slow {
+        use shared::wire::release_event::LogEntry;
+
         use super::*;
 
         #[test]
@@ -181,10 +183,7 @@ mod tests {
             let text = "&lt;img src=\"x\" onerror=a&amp;b&gt;";
             let summary = render(trace::summary(&model, &file, evil, true));
             assert!(summary.starts_with(&format!("<h2>{text} v1</h2>")), "{summary}");
-            let link = "<a href=\"../docs/troubleshooting#disk_full\" class=\"critical\">disk full</a>";
-            let item = format!("<li>{link} since 01:02:03: {text}</li>");
-            assert_eq!(render(conditions(&model, 0)), item);
-            let log = render(events::log(&model, entries.iter(), &|_| evil.to_owned(), 0, true));
+            let log = render(events::rows(&model, entries.iter().map(LogEntry::Event), &|_| evil.to_owned(), 0, true));
             assert!(log.contains(text) && !log.contains("<img"), "{log}");
 
             assert!(trace::summary(&model, &"g".parse().unwrap(), evil, true).is_none());
@@ -197,10 +196,10 @@ mod tests {
         fn remote_machine_shows_its_escaped_name_and_state() {
             let mut fleet = Fleet::of(0);
             fleet.report(1, |machine| (machine.name, machine.files_failed) = ("<b>".to_owned(), 1));
-            let html = render(peer(&fleet.model, &testing::peer(1)));
+            let html = render(peer_summary(&fleet.model, &testing::peer(1), None));
             assert!(["&lt;b&gt;", "online", "1 failed"].iter().all(|text| html.contains(text)), "{html}");
             fleet.set_state(1, MachineState::Offline);
-            assert!(render(peer(&fleet.model, &testing::peer(1))).contains("offline"));
+            assert!(render(peer_summary(&fleet.model, &testing::peer(1), None)).contains("offline"));
         }
 
         #[test]

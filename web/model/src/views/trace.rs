@@ -83,7 +83,7 @@ mod tests {
         #[test]
         fn curves_rise_with_each_peer() {
             let data = Timeline { parts: vec![(0, "stored")], knows: vec![1, 10], holds: vec![99], members: 2 };
-            let html = render(timeline(&data));
+            let html = data.html();
             for expected in ["\"M0 100H152V50H513V0H1000\"", "\"M0 100H997V50H1000V100Z\"", "left:51%;\">10 ms</i>"] {
                 assert!(html.contains(expected), "{expected}: {html}");
             }
@@ -91,7 +91,7 @@ mod tests {
 
         #[test]
         fn empty_timeline_has_a_flat_curve() {
-            assert!(render(timeline(&Timeline::default())).contains("d=\"M0 100H1000\""));
+            assert!(Timeline::default().html().contains("d=\"M0 100H1000\""));
         }
 
         #[test]

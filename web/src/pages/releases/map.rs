@@ -45,7 +45,7 @@ pub(crate) fn panel(session: Session) -> AnyView {
         let identify = |it: &ReleaseOut| (it.id.clone(), it.open_stages().map(|stages| stages.started_at.clone()));
         all.map(|all| map::foremost(all.iter().filter(is_chosen)).map(identify))?
     });
-    let is_on_map = memo(move || session.tab() == Some(Tab::Live) && !session.view().has_rings);
+    let is_on_map = memo(move || session.tab() == Tab::Live && !session.view().has_rings);
     let id = memo(move || subject.get().filter(|_| is_on_map.get()).map(|(id, _)| id));
     let fetched = Fetched::<ReleaseOut>::new();
     let input = move || id.get().filter(|_| !document().hidden());
@@ -86,7 +86,7 @@ pub(crate) fn panel(session: Session) -> AnyView {
 /// Keeps `running` up to date while Live is shown, and returns the machines' zones.
 fn track_roster(session: Session, running: RwSignal<SmallMap<PeerId, String>>) -> Memo<Zones> {
     let roster = Fetched::<Vec<MachineOut>>::new();
-    let input = move || (session.tab() == Some(Tab::Live) && !document().hidden()).then_some(());
+    let input = move || (session.tab() == Tab::Live && !document().hidden()).then_some(());
     refetch_on_events(session, input, roster, move |()| async move {
         let fetched = rest::fleet::roster().await;
         // Parsing a large roster delays the animation. A millisecond for each machine makes such requests rare.

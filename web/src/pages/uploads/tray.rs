@@ -55,8 +55,7 @@ impl Uploads {
 
     /// Renders the tray while [`Session::tab`](crate::session::Session::tab) is `tab`. The element with the ID `picker`
     /// takes the focus from removed buttons.
-    pub(crate) fn tray(self, tab: impl Into<Option<Tab>>, picker: &'static str) -> Part {
-        let tab = tab.into();
+    pub(crate) fn tray(self, tab: Tab, picker: &'static str) -> Part {
         let is_shown = memo(move || self.session().tab() == tab);
         let has_duplicates = memo(move || self.duplicates.with(|duplicates| !duplicates.is_empty()));
         let has_uploads = memo(move || self.list.with(|list| !list.is_empty()));

@@ -23,12 +23,7 @@ const MIN_ID_PREFIX: usize = 6;
 ///
 /// # Errors
 /// Fails if `dir` has no current CA key or the invitation cannot be stored.
-pub fn create_invitation(
-    dir: &Path,
-    addr: &HostPort,
-    terms: Terms,
-    labels: &Labels,
-) -> Result<Invitation, ClusterError> {
+pub fn invite(dir: &Path, addr: &HostPort, terms: Terms, labels: &Labels) -> Result<Invitation, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     let secret =
         authority.invitations().create(terms, labels).map_err(|error| ClusterError::File(cluster_dir, error))?;

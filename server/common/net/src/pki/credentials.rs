@@ -45,9 +45,6 @@ pub enum CredentialsError {
     Key(#[from] KeyError),
     #[error("failed to create a certificate")]
     Certificate(#[from] rcgen::Error),
-    /// From release 0.1.0. Replaced by [`Self::Malformed`], which cannot quote its input.
-    #[error("failed to parse a certificate")]
-    Pem(#[from] rustls::pki_types::pem::Error),
     #[error("failed to parse a cluster certificate")]
     Malformed(#[from] PemError),
     #[error("failed to configure TLS")]

@@ -59,8 +59,8 @@ impl Server {
         let [ca, dir] = [DATA_DIR, name].map(|name| self.dir.path().join(name));
         std::fs::create_dir(&dir)?;
         let terms = Terms::new(Role::Peer, 1, STALL_TIMEOUT);
-        let invitation = admin::create_invitation(&ca, &self.peer_addr.into(), terms, &Labels::default())?;
-        pki::join_as(&dir, &invitation, None).await?;
+        let invitation = admin::invite(&ca, &self.peer_addr.into(), terms, &Labels::default())?;
+        pki::join(&dir, &invitation, None).await?;
         Ok(dir)
     }
 

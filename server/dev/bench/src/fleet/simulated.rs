@@ -17,11 +17,12 @@ use grapevine_control::wire::slot::{NameReport, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_control::wire::trial::{Candidate, Offer, Order, Progress, TrialReport};
 use grapevine_control::wire::vitals::{Check, Vitals};
-use grapevine_fleet::link::{Link, LinkError};
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::credentials::Credentials;
+use grapevine_net::status_link::LinkError;
+use grapevine_p2p::peer::status::dial_server;
 use shared::backoff::Backoff;
 use shared::ids::{PeerId, Version};
 use shared::rng::Rng;
@@ -120,7 +121,7 @@ impl Machine {
     }
 
     async fn report(&mut self, server: &HostPort, catalogue: &Catalogue) -> Result<(), LinkError> {
-        let (mut link, _) = Link::dial(server, &self.credentials).await?;
+        let (mut link, _) = dial_server(server, &self.credentials).await?;
         link.send(&ToServer::Hello(self.hello.clone())).await?;
         if self.is_deploying {
             link.send(&ToServer::Details(Details::default())).await?;

@@ -15,7 +15,7 @@ use grapevine_base::clock;
 use grapevine_base::name_filter::NameFilter;
 use grapevine_storage::accounts::scope::Scope;
 use grapevine_storage::accounts::{
-    AccountRegistry, AccountsError, SignedIn, add_user, create_scoped_token, remove_user, revoke_token,
+    AccountRegistry, AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token,
 };
 use shared::ids::UserId;
 use shared::wire::accounts::{Accounts, NewTokenOut, UserIn, UserOut, UserRole};
@@ -145,7 +145,7 @@ pub(crate) async fn create(
     }
     let user: UserId = user.parse()?;
     let token = change(&state, move |at| {
-        create_scoped_token(at, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())), names)
+        create_token(at, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())), names)
     });
     Ok((StatusCode::CREATED, Json(NewTokenOut { token: token.await? })))
 }

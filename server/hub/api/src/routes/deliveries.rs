@@ -9,7 +9,6 @@ use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::flag_values;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_fleet::LegacyProbes;
 use grapevine_storage::accounts::SignedIn;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::status::FileScope;
@@ -24,11 +23,11 @@ use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
 use crate::middleware::scope::TokenScope;
-use crate::{AppState, file_cursor, file_id, probe, rollout_view};
+use crate::{AppState, file_cursor, file_id, rollout_view};
 
 /// Bounds how long one request occupies a connection.
 const MAX_WAIT_MINUTES: u64 = 5;
-/// How often a wait checks for changes that no machine reports: a new version, a deletion or a legacy peer's progress.
+/// How often a wait checks for changes that no machine reports: a new version or a deletion.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of files that a listing reads at once. Other tasks can run between batches.
 const SCAN_BATCH: u32 = 128;
@@ -42,7 +41,7 @@ pub(crate) struct DeliveryQuery {
     version: Option<u64>,
     /// How long to wait for completion, such as `30s`. At most `5m`.
     wait: Option<String>,
-    /// Count a machine that is too old to report as done once it has the content.
+    /// Skip the `legacy` machines instead of expecting them.
     #[serde(default)]
     accept_legacy: bool,
 }
@@ -69,7 +68,8 @@ pub(crate) async fn get(
     let deadline = Instant::now() + wait.as_deref().map_or(Ok(Duration::ZERO), parse_wait)?;
     let (id, mut version) = (file_id(&id)?, version.map(Version::try_from).transpose()?);
     let (fleet, shutdown) = (state.swarm.fleet(), state.tasks.token());
-    let (mut changes, mut probe_at) = (fleet.changes(), Instant::now());
+    let mut changes = fleet.changes();
+    let expect = |delivery: DeliveryOut| if accept_legacy { delivery.without_legacy() } else { delivery };
     loop {
         changes.mark_unchanged();
         let (file, latest) = match state.store.file_in(scope.clone(), id.clone(), version).await {
@@ -79,17 +79,14 @@ pub(crate) async fn get(
             found => found?,
         };
         version = Some(file.version);
-        let DeliveryOut { counts, removed, .. } = fleet.delivery_summary(&file);
-        let now = Instant::now();
-        let is_over = now >= deadline || latest > file.version || removed || shutdown.is_cancelled();
-        let awaits_only_legacy = accept_legacy && counts.done + counts.legacy == counts.expected;
-        // Probes and the list of machines are expensive, so skip them until the counts allow completion.
-        if is_over || counts.is_complete() || (awaits_only_legacy && now >= probe_at) {
-            let delivery = fleet.delivery(&file, latest, &probe::legacy(&state, &file, accept_legacy).await?);
+        let DeliveryOut { complete, removed, .. } = expect(fleet.delivery_summary(&file));
+        let is_over = Instant::now() >= deadline || latest > file.version || removed || shutdown.is_cancelled();
+        // The list of machines is expensive, so skip it until the counts are complete.
+        if is_over || complete {
+            let delivery = expect(fleet.delivery(&file, latest));
             if is_over || delivery.complete {
                 return Ok(Json(delivery));
             }
-            probe_at = Instant::now() + POLL_INTERVAL;
         }
         select! {
             Ok(()) = changes.changed() => {}
@@ -114,7 +111,7 @@ async fn of_candidate(
     let rollout = state.store.staged_rollout(id.clone()).await?;
     let (latest, _) = state.store.file_in(scope, id, None).await?;
     if Some(latest.version) == version {
-        return Ok(Json(state.swarm.fleet().delivery(&latest, latest.version, &LegacyProbes::default())));
+        return Ok(Json(state.swarm.fleet().delivery(&latest, latest.version)));
     }
     let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
     Ok(Json(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting)))

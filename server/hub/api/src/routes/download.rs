@@ -11,7 +11,7 @@ use axum::response::IntoResponse;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use grapevine_base::clock;
-use grapevine_storage::blobs::error::BlobError;
+use grapevine_blob::error::BlobError;
 use grapevine_storage::blobs::reader::BlobReader;
 use grapevine_storage::blobs::writer::UNCOMPUTED_SHA256;
 use grapevine_storage::store::metadata::FileRecord;

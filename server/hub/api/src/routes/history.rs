@@ -20,7 +20,7 @@ use crate::middleware::cache::Describes;
 use crate::middleware::rights::Rights;
 use crate::routes::files::describe_latest;
 use crate::routes::versions;
-use crate::{AppState, file_id, probe};
+use crate::{AppState, file_id};
 
 /// Query parameters for listing versions.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -64,8 +64,7 @@ pub(crate) async fn trace(
     Path(id): Path<String>,
 ) -> Result<String, ApiError> {
     let (file, latest) = state.store.file_in(scope, file_id(&id)?, None).await?;
-    let legacy = probe::legacy(&state, &file, false).await?;
-    let delivery = state.swarm.fleet().delivery(&file, latest, &legacy);
+    let delivery = state.swarm.fleet().delivery(&file, latest);
     Ok(state.hub.read(|overview| render_delivery(overview, &delivery)))
 }
 

@@ -150,7 +150,7 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
         (status = 200, description = "The machine", body = MachineOut),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
-        (status = 409, description = "The machine has no deployment, or is too old to obey"),
+        (status = 409, description = "The machine has reported no deployment"),
         (status = 422, description = "The message is too long, or a field is unknown"),
     ))]
 pub(crate) async fn hold(
@@ -197,7 +197,7 @@ pub(crate) async fn unhold(
         (status = 200, description = "The machine", body = MachineOut),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
-        (status = 409, description = "The machine has no deployment, is held, or is too old to obey"),
+        (status = 409, description = "The machine has reported no deployment, or is held"),
     ))]
 pub(crate) async fn drain(
     State(state): State<AppState>,
@@ -246,7 +246,7 @@ async fn set_hold(state: &AppState, machine: PeerId, hold: Hold) -> Result<(), A
     let store = state.store.clone();
     state.tasks.spawn(async move { fleet.set_hold(&store, machine, hold).await }).await?.map_err(|error| match error {
         HoldError::NotFound => ApiError::NotFound,
-        HoldError::TooOld(_) | HoldError::NoDeployment(_) => ApiError::Conflict(error.to_string()),
+        HoldError::Unreported { .. } | HoldError::NoDeployment(_) => ApiError::Conflict(error.to_string()),
         HoldError::Store(error) => error.into(),
     })
 }

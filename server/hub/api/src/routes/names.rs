@@ -210,7 +210,7 @@ async fn parse_request(
     let labels = query.readers.as_deref().map(str::parse::<Labels>).transpose();
     let labels = labels.map_err(|error| ApiError::Invalid(format!("invalid `readers`: {error}")))?;
     let readers = labels.map_or(Readers::Inherit, if scope.is_limited() { Readers::Exactly } else { Readers::Set });
-    check_confidentiality(state, &readers).await?;
+    check_confidentiality(state, &readers)?;
     Ok(Request {
         user: name.owner.clone(),
         target: Target::Name { name: name.name.clone(), may_create: !headers.contains_key(header::IF_MATCH) },
@@ -299,13 +299,12 @@ async fn digest_later(state: AppState, name: QualifiedName) {
 }
 
 /// Refuses readers where they could not be enforced.
-async fn check_confidentiality(state: &AppState, readers: &Readers) -> Result<(), ApiError> {
+fn check_confidentiality(state: &AppState, readers: &Readers) -> Result<(), ApiError> {
     let cluster = state.swarm.cluster();
     let remedy = match readers {
         Readers::Inherit => return Ok(()),
         _ if cluster.role().is_none() => "a cluster; create one with `grapevine cluster init`",
         _ if !cluster.requires_signatures() => "signed updates; run `grapevine cluster require-signatures`",
-        _ if !state.store.are_hosts_upgraded().await? => "every server to run release 0.3.0 or later; upgrade them",
         _ => return Ok(()),
     };
     Err(ApiError::Conflict(format!("confidential names need {remedy}")))

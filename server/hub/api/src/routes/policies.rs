@@ -150,7 +150,7 @@ pub(crate) async fn clear_named(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Query parameters for a staged rollout. Unknown parameters are ignored, as in release 0.3.0.
+/// Query parameters for a staged rollout. Unknown parameters are ignored.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct StagesQuery {
@@ -222,7 +222,7 @@ pub(crate) enum Action {
     Abort,
 }
 
-/// Query parameters for an abort or a rollback. Unknown parameters are ignored, as in release 0.3.0.
+/// Query parameters for an abort or a rollback. Unknown parameters are ignored.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct UndoQuery {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use grapevine_p2p::resigning::authentic_entries;
+use grapevine_supervisor::resigning::authentic_entries;
 use serde::Deserialize;
 use shared::wire::condition::Condition;
 use shared::wire::rest::RecoverOut;

@@ -95,20 +95,8 @@ pub(crate) async fn get(
 }
 
 fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed) -> ReleaseOut {
-    let Listing {
-        mut verdict,
-        mut facts,
-        counts,
-        drifted,
-        unstarted,
-        halted,
-        held,
-        old,
-        unhurried,
-        mut groups,
-        declared,
-        machines,
-    } = state.swarm.fleet().release(&release, listed);
+    let Listing { mut verdict, mut facts, counts, drifted, unstarted, halted, held, mut groups, declared, machines } =
+        state.swarm.fleet().release(&release, listed);
     let changed_at = release.changed_at();
     let Release { latest, policy, readers, rollout, mut note, .. } = release;
     rights.redact(&mut note);
@@ -126,8 +114,6 @@ fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed)
         facts,
         changed_at,
         note,
-        unpaced: if effective.is_some() { old } else { Vec::new() },
-        unhurried,
         groups,
         policy: effective.map(|policy| policy.resolved(online.sum())),
         stored_policy: policy,

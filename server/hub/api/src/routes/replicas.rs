@@ -10,7 +10,6 @@ use axum::http::{Response, header};
 use axum::response::IntoResponse as _;
 use grapevine_control::wire::delivery::DeliveryMachine;
 use grapevine_control::wire::machine::MachineOut;
-use grapevine_fleet::LegacyProbes;
 use grapevine_net::pki::receipts;
 use grapevine_p2p::transfer::blob_client::{self, BlobClient};
 use grapevine_storage::store::metadata::FileRecord;
@@ -51,7 +50,7 @@ pub(crate) async fn holders(
     let roster: BTreeMap<_, _> = fleet.roster().into_iter().map(|machine| (machine.id, machine)).collect();
     let PeerResponses { mut responses, mut asked, mut silent } =
         probe::held_bytes(&state, &file, peers_without_reports(&state, &roster), &manifest).await?;
-    for DeliveryMachine { id, held_bytes, .. } in fleet.delivery(&file, latest, &LegacyProbes::default()).machines {
+    for DeliveryMachine { id, held_bytes, .. } in fleet.delivery(&file, latest).machines {
         let Some(machine) = roster.get(&id).filter(|machine| probe_address(machine).is_none()) else { continue };
         match machine.state {
             MachineState::Online => {
@@ -73,13 +72,10 @@ pub(crate) async fn holders(
     Ok(Json(HoldersOut { version: file.version.0, size_bytes: file.size_bytes, holders, asked, silent }))
 }
 
-/// Returns the address of a machine that may be running but sends no reports: it is too old, or cannot reach the server.
+/// Returns the address of a machine that may be running but sends no reports: it is refused, or cannot reach the server.
 fn probe_address(machine: &MachineOut) -> Option<SocketAddr> {
-    machine.addr.filter(|_| match machine.state {
-        MachineState::Online => machine.legacy,
-        MachineState::Offline => machine.last_seen.is_none(),
-        MachineState::Stopped => false,
-    })
+    let may_run = machine.state == MachineState::Offline && (machine.legacy || machine.last_seen.is_none());
+    if may_run { machine.addr } else { None }
 }
 
 fn peers_without_reports(state: &AppState, roster: &BTreeMap<PeerId, MachineOut>) -> Vec<(PeerId, SocketAddr)> {

@@ -14,7 +14,6 @@ use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
 use grapevine_control::wire::rollout::{self, Rollout};
 use grapevine_control::wire::wait::WaitReason;
-use grapevine_fleet::LegacyProbes;
 use grapevine_storage::store::commit::{Content, Effect, Request, Staging, Target};
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::releases::Release;
@@ -134,7 +133,7 @@ async fn is_reverting(state: &AppState, rollout: Option<&Rollout>) -> Result<boo
 /// can make progress: one full disk must not turn a repeated rollback into its opposite.
 async fn is_spreading(state: &AppState, latest: &FileRecord) -> Result<bool, ApiError> {
     let others = sets::companions(state, latest).await?;
-    let deliver = |file: &FileRecord| state.swarm.fleet().delivery(file, file.version, &LegacyProbes::default());
+    let deliver = |file: &FileRecord| state.swarm.fleet().delivery(file, file.version);
     let deliveries: Vec<_> = others.iter().chain([latest]).map(deliver).collect();
     let any = |has: fn(&DeliveryOut) -> bool| deliveries.iter().any(has);
 

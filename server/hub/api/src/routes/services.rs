@@ -97,7 +97,7 @@ pub(crate) async fn get(
         (status = 202, description = "The restart has been ordered; `restart` shows each machine's progress", body = ServiceStatus),
         (status = 403, description = "One of its machines has no name that you may publish, or the token does not allow `now`"),
         (status = 404, description = "No machine declares the service, or it has none of your names"),
-        (status = 409, description = "The service has no policy or no `reload`, or one of its peers is too old"),
+        (status = 409, description = "The service has no policy or no `reload`"),
     ))]
 pub(crate) async fn restart(
     State(state): State<AppState>,

@@ -40,7 +40,7 @@ use crate::{AppState, publishing};
         (status = 200, description = "Versions added, or contents unchanged. The first name that changes has the others in `with`", body = PublishOut),
         (status = 202, description = "A staged rollout has started", body = PublishOut),
         (status = 403, description = "You may not publish one of the names"),
-        (status = 409, description = "A name has no version or no upload, none has a policy, they are not in one service, or a peer is too old"),
+        (status = 409, description = "A name has no version or no upload, none has a policy, or they are not in one service"),
         (status = 412, description = "An `if_version` does not hold"),
         (status = 422, description = "A field is invalid or unknown, or a name is repeated"),
         (status = 424, description = "A simultaneous push has replaced some of the uploads; repeat them"),

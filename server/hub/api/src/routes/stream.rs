@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -23,7 +22,7 @@ use grapevine_storage::accounts::sessions::Session;
 use grapevine_storage::accounts::{AccountRegistry, SignedIn};
 use serde::Deserialize;
 use shared::wire::release_event::{ReleaseEntry, ReleaseFrame};
-use shared::wire::stream::{HEARTBEAT, StreamFrame, StreamPosition, VERSION};
+use shared::wire::stream::{HEARTBEAT, StreamFrame, StreamPosition};
 use tokio::select;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
@@ -68,7 +67,7 @@ pub struct StreamQuery {
     releases: bool,
 }
 
-/// Query parameters for a recording. Unknown parameters are ignored, as in release 0.1.0.
+/// Query parameters for a recording. Unknown parameters are ignored.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RecordingQuery {
@@ -127,7 +126,7 @@ pub(crate) async fn recording(
     State(state): State<MonitorState>,
     Query(query): Query<RecordingQuery>,
 ) -> Result<Response<Body>, ApiError> {
-    let json = state.hub.recording_in(query.format).await.map_err(|error| ApiError::Internal(error.into()))?;
+    let json = state.hub.recording(query.format).await.map_err(|error| ApiError::Internal(error.into()))?;
     Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
 }
 
@@ -162,16 +161,11 @@ async fn serve(
     let mut ping = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
     ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut last_received, mut last_snapshot) = (Instant::now(), None::<Instant>);
-    let opened = last_received;
     let end = loop {
         let sent = select! {
             () = token.cancelled() => break End::Shutdown,
             message = messages.next() => match message {
                 Some(Ok(message)) if !matches!(message, Message::Close(_)) => { last_received = Instant::now(); Ok(()) }
-                Some(Err(_)) if subscriber.format == StreamFormat::Basic && opened.elapsed() < HEARTBEAT => {
-                    count_early_abort();
-                    break End::Disconnected;
-                }
                 Some(_) | None => break End::Disconnected,
             },
             _ = ping.tick() => {
@@ -192,19 +186,6 @@ async fn serve(
         }
     };
     close(&mut sink, end).await;
-}
-
-/// Logs a hint, once, if clients keep dropping the connection right after the snapshot. A `watch` that reads stream
-/// format 1 does so in a loop. Its request is identical to that of release 0.1.0, so it cannot be given its own format.
-fn count_early_abort() {
-    const HINT_AFTER: u64 = 10;
-    static ABORTS: AtomicU64 = AtomicU64::new(0);
-    if ABORTS.fetch_add(1, Ordering::Relaxed) + 1 == HINT_AFTER {
-        warn!(
-            "clients keep dropping /ws right after the snapshot; `grapevine watch` from before release 0.1.0 does this \
-             because it reads stream format 1, not {VERSION}: upgrade it, or run it with --json"
-        );
-    }
 }
 
 fn message(frame: &Frame, compressed: bool) -> io::Result<Message> {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use deadpool::managed::Object;
 use futures_util::{FutureExt as _, TryStreamExt as _};
+use grapevine_sqlite::DbError;
 use grapevine_storage::database::Session;
 use grapevine_storage::sql::{Params, Sql, Visitor};
-use grapevine_storage::sqlite::DbError;
 use tokio::runtime::Handle;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;

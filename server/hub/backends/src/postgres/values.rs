@@ -3,8 +3,8 @@
 use std::error::Error;
 
 use bytes::BytesMut;
+use grapevine_sqlite::DbError;
 use grapevine_storage::sql::Row;
-use grapevine_storage::sqlite::DbError;
 use rusqlite::types::{ToSqlOutput, Value, ValueRef};
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 

@@ -33,7 +33,7 @@ impl Delivery<'_> {
             (_, Some(reason)) => failed(Some(reason.to_owned())),
             (own, None) if trial.is_none() && self.is_of_another_service(instance) => own.unwrap_or_default(),
             // A retry of a failed version does not end the failure.
-            (_, None) if verdict == VerdictState::Failed => failed(self.error(id, machine)),
+            (_, None) if verdict == VerdictState::Failed => failed(self.error(machine)),
             (_, None) if state == ReleaseState::Healthy && trial.is_some() => ActivityOut::of(ActivityState::Passed),
             // A fleet configuration is being applied while its services wait for their turns.
             (Some(own), None) if !self.record(machine).is_some_and(|record| machine.is_held_up(record)) => own,
@@ -81,7 +81,7 @@ impl Delivery<'_> {
                 Some((Activity::Activating, _)) => ActivityState::Updating,
                 Some((Activity::Idle, true)) => ActivityState::Waiting,
                 // It has the version. Only its health is in doubt.
-                _ if self.assess(id, machine).facts.has_finished() => ActivityState::None,
+                _ if self.assess(machine).facts.has_finished() => ActivityState::None,
                 _ if machine.has_condition(ConditionCode::ConfigInvalid) => {
                     return ActivityOut { error: Some(MISCONFIGURED.to_owned()), ..waiting };
                 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::name_key;
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::{Details, LiveRelease, Outcome};
 use grapevine_control::wire::status_message::ToMachine;
@@ -14,13 +13,10 @@ use shared::ids::{FileId, PeerId, Version};
 use shared::wire::fleet::RolloutCounts;
 use shared::wire::status::{FileReport, MAX_DEPLOYMENTS, NameKey, Phase, Revision};
 
-use crate::delivery::{Delivery, LegacyProbes};
+use crate::delivery::Delivery;
 use crate::machine::Machine;
 use crate::roster::Roster;
 use crate::standing::Fate;
-
-/// The error with which peers up to Grapevine 0.5.0 fail a version that a trial has overtaken.
-const OVERTAKEN: &str = "a candidate runs instead";
 
 /// The rows of the catalogue that are out of date.
 #[derive(Debug, Default)]
@@ -59,19 +55,6 @@ impl Roster {
         }
     }
 
-    /// Converts the report of an older peer. A version that a trial has overtaken keeps the result that it had before.
-    pub(super) fn without_overtaking(&self, peer: PeerId, report: FileReport) -> FileReport {
-        if report.error.as_deref().and_then(|error| error.lines().last()) != Some(OVERTAKEN) {
-            return report;
-        }
-        let Some(machine) = self.machines.get(&peer).filter(|it| !it.can(Ability::KeepsSlots)) else { return report };
-
-        match machine.files.get(&report.file, self.index.slots(&report.file), report.revision) {
-            Some(known) if known.phase == Phase::ExportFailed => FileReport { error: known.error.cloned(), ..report },
-            Some(_) | None => FileReport { phase: Phase::Stored, error: None, ..report },
-        }
-    }
-
     /// Remembers the published names that a machine has deployed so far, and that are not among `deployed`.
     pub(super) fn note_removals(&mut self, peer: PeerId, deployed: &[NameKey]) {
         let before = self.machines.get(&peer).into_iter().flat_map(|machine| &machine.info.deployments);
@@ -95,7 +78,7 @@ impl Roster {
             && !self.machines.values().any(|machine| machine.deploys(Some(&file.owner), &file.name))
     }
 
-    /// Notes a result for a deployed name. This is the only source of live versions for peers of release 0.2.0.
+    /// Notes a result for a deployed name. A version that is done is live, although the details that say so come later.
     pub(super) fn note_result(&mut self, peer: PeerId, FileReport { file, revision, phase, .. }: &FileReport) {
         let Some(machine) = self.machines.get_mut(&peer) else { return };
         if let Some(open) = &mut machine.connection {
@@ -164,12 +147,11 @@ impl Roster {
     fn outcome(&self, file: &FileId, version: Version) -> Option<(Outcome, Vec<PeerId>)> {
         let latest = self.index.latest(file).filter(|update| !update.deleted)?;
         let slot = self.index.slots(file).iter().rfind(|slot| slot.revision.version == version)?;
-        let legacy = LegacyProbes::default();
-        let delivery = Delivery { revision: slot.revision, ..self.delivery_of_update(latest, &legacy) };
+        let delivery = Delivery { revision: slot.revision, ..self.delivery_of_update(latest) };
         let mut outcome = Outcome::default();
         let mut failed = Vec::new();
         for (id, machine) in self.machines.iter().filter(|(_, machine)| delivery.is_deployed_by(machine)) {
-            match delivery.standing(id, machine).fate {
+            match delivery.standing(machine).fate {
                 Some(Fate::WentLive) => outcome.live += 1,
                 Some(Fate::Failed) => failed.push(*id),
                 Some(Fate::Offline) => outcome.offline += 1,

@@ -10,7 +10,6 @@ use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::FileId;
 use shared::wire::fleet::MachineState;
 
-use crate::LegacyProbes;
 use crate::machine::Machine;
 use crate::roster::Roster;
 
@@ -63,8 +62,7 @@ impl Roster {
 
     pub(crate) fn findings(&mut self, latest: &FileRecord) -> Vec<Finding> {
         self.refresh_names();
-        let legacy = LegacyProbes::default();
-        let delivery = self.delivery_of(latest, latest.version, &legacy);
+        let delivery = self.delivery_of(latest, latest.version);
 
         let deploying = self.machines.iter().filter(|(_, machine)| delivery.is_deployed_by(machine));
         deploying

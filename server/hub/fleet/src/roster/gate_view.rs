@@ -1,4 +1,4 @@
-//! Describes the machines to the gate. The claims of older peers become current reports here.
+//! Describes the machines to the gate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,12 +6,10 @@ use std::sync::Arc;
 use grapevine_control::rollout::coordinator::{Absence, Condition, Course, Observation, Observations};
 use grapevine_control::rollout::gate::{Contact, Definitions, Ledger, Seen, View};
 use grapevine_control::rollout::services::Services;
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, Health};
 use grapevine_control::wire::rollout::{Pulse, Rollout};
 use grapevine_control::wire::service;
 use grapevine_control::wire::slot::{Cause, Change, NameReport, ServiceReport, SlotReport};
-use grapevine_control::wire::trial::{Progress, RolloutId};
 use grapevine_control::wire::turn::{Claim, Need};
 use shared::ids::{FileId, Version};
 use shared::wire::fleet::MachineState;
@@ -25,13 +23,11 @@ use crate::versions::key_of;
 impl Machine {
     fn contact(&self) -> Contact {
         let has_reported = self.trials().is_some() || self.info.deployments.is_empty() || self.slots.is_some();
-        let is_syncing = self.connection.as_ref().is_some_and(|open| open.syncing.is_some());
         match self.presence() {
             Presence::Online if self.reports_details() && has_reported => Contact::Online,
-            Presence::Online if is_syncing || self.can(Ability::KeepsSlots) => Contact::Reconnecting,
-            Presence::Reconnecting => Contact::Reconnecting,
+            Presence::Online | Presence::Reconnecting => Contact::Reconnecting,
             Presence::Offline if self.state == MachineState::Stopped && self.was_online => Contact::Stopped,
-            Presence::Online | Presence::Offline => Contact::Offline,
+            Presence::Offline => Contact::Offline,
         }
     }
 
@@ -104,7 +100,7 @@ impl Roster {
                 contact: machine.contact(),
                 is_held: machine.is_set_aside(),
                 is_draining: machine.is_draining() || (!machine.is_online() && machine.drain().is_some()),
-                keeps_slots: machine.slots.is_some(),
+                has_own_report: machine.slots.is_some(),
                 definitions: self.definitions(machine, &rejected),
                 report: self.slot_report(machine, ledger),
             };
@@ -211,8 +207,10 @@ impl Roster {
         }
     }
 
-    /// Each name of a peer up to Grapevine 0.5.0 has its own claim, and becomes a service of one name. The stored records of
-    /// a machine that has not reported since the server started are read in the same way.
+    /// Stands in for the report of a machine that has sent none since the server started, or since it reconnected.
+    ///
+    /// Only its records are stored. The gate must still see its slots and rejections, so each name's claim becomes a service
+    /// of one name.
     fn convert_claims(&self, machine: &Machine, ledger: &Ledger) -> SlotReport {
         let mut report = SlotReport::default();
         for name in &machine.info.deployments {
@@ -220,10 +218,7 @@ impl Roster {
             let runs = record.and_then(|record| record.runs.as_ref());
             let file = self.file_of(*name).or(runs.map(|runs| &runs.file));
             let stored = file.and_then(|file| ledger.get(file));
-            let Claim { number, need, .. } = match file.and_then(|file| machine.trial_report(*name, file)) {
-                Some(trial) if machine.is_old() => implied_claim(trial, stored.and_then(|it| it.rollout.as_ref())),
-                Some(_) | None => record.map(|record| record.claim).unwrap_or_default(),
-            };
+            let Claim { number, need, .. } = record.map(|record| record.claim).unwrap_or_default();
 
             let live = file.and_then(|file| machine.live.get(file)?.first().copied());
             let latest = stored.and_then(|it| it.latest).unwrap_or(Version::FIRST);
@@ -253,23 +248,4 @@ impl Roster {
         }
         report
     }
-}
-
-/// A peer of Grapevine 0.3.0 does not ask. It needs a turn before it hears that its candidate is no longer wanted.
-fn implied_claim((rollout, progress): &(RolloutId, Progress), stored: Option<&Rollout>) -> Claim {
-    let must_leave = stored.is_some_and(|stored| {
-        let id = stored.candidate.rollout;
-        (id >= *rollout && stored.is_undone()) || (id > *rollout && stored.is_open())
-    });
-    let need = match progress {
-        Progress::Trying { .. } | Progress::Healthy { .. } if must_leave => Need::Wanted,
-        Progress::Failed(failure) if !failure.is_reverted => Need::Taken,
-        Progress::Failed(_)
-        | Progress::Preparing
-        | Progress::Ready { .. }
-        | Progress::Trying { .. }
-        | Progress::Healthy { .. }
-        | Progress::Ended => Need::None,
-    };
-    Claim { number: *rollout, need, budget_ms: 0 }
 }

@@ -1,7 +1,6 @@
 //! Passes the operators' restarts and drains on to the machines, and answers their inquiries about sets.
 
 use grapevine_base::clock;
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::order::{DrainOut, DrainState, StandingOrders};
 use grapevine_control::wire::slot::{Cause, Maintenance, NameReport, ServiceReport, SlotReport};
@@ -34,14 +33,9 @@ impl Machine {
         self.slot_index.drain.max(self.drain.mark)
     }
 
-    /// Returns whether an operator has ordered its drain. A peer that has been downgraded ignores that.
+    /// Returns whether an operator has ordered its drain.
     pub(crate) fn is_draining(&self) -> bool {
-        self.drain_mark().is_held && self.can(Ability::ObeysOrders)
-    }
-
-    /// Returns whether it may have a port drain, as peers do since Grapevine 0.6.0, which `--now` does not shorten.
-    pub(crate) fn ignores_urgency(&self) -> bool {
-        self.trials().is_some() && !self.is_held() && self.can(Ability::ObeysOrders) && !self.can(Ability::Hurries)
+        self.drain_mark().is_held
     }
 
     /// Returns whether it asks for the slots of an operator's drain, and so for no other change.
@@ -85,7 +79,7 @@ impl Machine {
         };
 
         let state = match mark.is_held {
-            _ if mark == HoldMark::default() || !self.can(Ability::ObeysOrders) => return None,
+            _ if mark == HoldMark::default() => return None,
             true if has_reached(Maintenance::Drained) => DrainState::Drained,
             true => DrainState::Draining,
             false if has_reached(Maintenance::None) || was_back() => return None,

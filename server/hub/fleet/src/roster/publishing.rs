@@ -11,7 +11,7 @@ use shared::wire::roster::MachineSource;
 use shared::wire::status::{Arrival, FileReport, Phase, Progress, Revision};
 use shared::wire::update::FileUpdate;
 
-use crate::delivery::{Delivery, LegacyProbes, unspecified_failure};
+use crate::delivery::{Delivery, unspecified_failure};
 use crate::file_states::timing;
 use crate::machine::Machine;
 use crate::names::{Named, unique_names};
@@ -108,8 +108,7 @@ impl Roster {
     }
 
     fn counts_of(&self, update: &FileUpdate) -> RolloutCounts {
-        let legacy = LegacyProbes::default();
-        Delivery { halt: self.halt(&update.file), ..self.delivery_of_update(update, &legacy) }.counts(&self.machines)
+        Delivery { halt: self.halt(&update.file), ..self.delivery_of_update(update) }.counts(&self.machines)
     }
 
     fn publish_delivery(&self, Followed { file, published }: &mut Followed) {

@@ -1,16 +1,10 @@
 //! Keeps each machine's record of what it runs, and announces its changes.
 
-use std::collections::BTreeSet;
-
-use grapevine_base::names::QualifiedName;
-use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
-use grapevine_control::wire::trial::{Failure, Progress, RolloutId};
 use shared::ids::{FileId, PeerId};
 use shared::wire::release_event::ReleaseEvent;
 
 use crate::roster::Roster;
-use crate::versions::key_of;
 
 impl Roster {
     pub(super) fn set_record(&mut self, peer: PeerId, record: DeploymentReport) {
@@ -66,47 +60,4 @@ impl Roster {
             }
         }
     }
-
-    /// Describes a working machine that runs a file's latest version, or the candidate of `rollout`.
-    fn record_of(&self, file: &FileId, rollout: Option<RolloutId>) -> Option<DeploymentReport> {
-        let latest = self.index.latest(file)?;
-        let version = if rollout.is_some() { latest.version.next()? } else { latest.version };
-        let runs = Some(Content { file: file.clone(), version, rollout });
-        Some(DeploymentReport::new(key_of(latest)?, runs, Health::Passed))
-    }
-
-    /// Derives the records of a peer up to release 0.3.0, which sends none, and names its unhealthy deployments in the
-    /// text of a condition.
-    pub(super) fn convert_records(&mut self, peer: PeerId) {
-        let Some(machine) = self.machines.get(&peer).filter(|machine| machine.is_old()) else { return };
-        let condition = machine.info.conditions.iter().find(|it| it.name == ConditionCode::Unhealthy.code());
-        let parts = || condition.into_iter().flat_map(|condition| condition.detail.split("; "));
-        let convert = |(file, versions): (&FileId, &BTreeSet<_>)| {
-            let trial = machine.trials().and_then(|trials| trials.reports.get(file));
-            let rollout = trial.filter(|(_, progress)| may_run_candidate(progress)).map(|(rollout, _)| *rollout);
-            let mut record = self.record_of(file, rollout)?;
-            if let Some(runs) = record.runs.as_mut().filter(|_| rollout.is_none()) {
-                runs.version = *versions.first()?;
-            }
-            let mut named = parts().filter_map(|part| part.split_once(" is unhealthy: "));
-            record.health =
-                match named.find(|(name, _)| name.parse().is_ok_and(|it: QualifiedName| it.key() == record.name)) {
-                    Some((_, reason)) => Health::Unhealthy(reason.to_owned()),
-                    // The list is cut short.
-                    None if parts().any(|part| part == "…") => Health::Unknown,
-                    None => Health::Passed,
-                };
-            Some(record)
-        };
-        for record in machine.live.iter().filter_map(convert).collect::<Vec<_>>() {
-            self.set_record(peer, record);
-        }
-    }
-}
-
-fn may_run_candidate(progress: &Progress) -> bool {
-    matches!(
-        progress,
-        Progress::Trying { .. } | Progress::Healthy { .. } | Progress::Failed(Failure { is_reverted: false, .. })
-    )
 }

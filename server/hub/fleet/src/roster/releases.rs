@@ -18,7 +18,6 @@ use shared::format::natural;
 use shared::ids::PeerId;
 use shared::wire::status::NameKey;
 
-use crate::LegacyProbes;
 use crate::delivery::{Delivery, Judged};
 use crate::instance::Instance;
 use crate::machine::Machine;
@@ -44,9 +43,6 @@ pub struct Listing {
     pub unstarted: u32,
     pub halted: Option<String>,
     pub held: Vec<String>,
-    /// The machines that never ask for a turn.
-    pub old: Vec<String>,
-    pub unhurried: Vec<String>,
     pub groups: Vec<ServiceGroup>,
     pub declared: Declared,
     pub machines: Vec<ReleaseMachine>,
@@ -117,8 +113,7 @@ impl Roster {
         let latest = &release.latest;
         let staged = release.rollout.as_ref();
         self.refresh_names();
-        let legacy = LegacyProbes::default();
-        let base = self.delivery_of(latest, latest.version, &legacy);
+        let base = self.delivery_of(latest, latest.version);
         let key = name_key(&latest.owner, &latest.name);
         let drift = |machine: &Machine| machine.records.get(&key)?.drift.clone();
         let halted = base.halt.as_ref().map(|halt| halt.message.clone());
@@ -131,8 +126,6 @@ impl Roster {
             }
             listing.drifted += u32::from(drift(machine).is_some());
             listing.unstarted += u32::from(machine.records.get(&key).is_some_and(|it| it.has(Presence::Incomplete)));
-            listing.old.extend(machine.is_old().then(|| machine.name.clone()));
-            listing.unhurried.extend(machine.ignores_urgency().then(|| machine.name.clone()));
         }
 
         listing.declared = self.declared(key);
@@ -175,7 +168,7 @@ impl Roster {
                 held: machine.is_held(),
                 live_version: base.current_version(machine).map(|version| version.0),
                 runs_candidate: machine.records.get(&key).is_some_and(|record| record.candidate().is_some()),
-                error: failure.map(str::to_owned).or_else(|| base.error(id, machine)),
+                error: failure.map(str::to_owned).or_else(|| base.error(machine)),
                 drift: drift(machine),
                 stage: forecast.get(id).copied(),
                 soak_ends_at: if state == ReleaseState::Trying { soak_end_ms.map(clock::rfc3339) } else { None },

@@ -1,7 +1,7 @@
 //! Applies status reports to the roster.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use grapevine_base::clock;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
@@ -10,9 +10,10 @@ use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
-use shared::wire::status::{Digests, FileReport, Hello, MachineInfo, Phase};
+use shared::wire::status::{Digests, FileReport, Hello, MachineInfo};
 use tokio::sync::mpsc;
 
+use crate::legacy::{is_too_old, upgrade_notice};
 use crate::machine::{Connected, Machine, Trials};
 use crate::roster::{MAX_MACHINES, Roster};
 
@@ -30,6 +31,8 @@ pub enum Refusal {
     Replaced,
     #[error("status message out of sequence")]
     OutOfSequence,
+    #[error("this machine {}", upgrade_notice(.0))]
+    TooOld(String),
 }
 
 /// Identifies one status connection.
@@ -41,11 +44,21 @@ pub(crate) struct Ticket {
     remote: Option<IpAddr>,
 }
 
+/// Replaces the wildcard in a machine's address with the source address of its connection.
+fn observed(mut addr: SocketAddr, remote: Option<IpAddr>) -> SocketAddr {
+    if let Some(ip) = remote
+        && addr.ip().is_unspecified()
+    {
+        addr.set_ip(ip);
+    }
+    addr
+}
+
 impl Roster {
     /// Marks a machine as online and returns the digests that start its synchronisation.
     pub(crate) fn connect(
         &mut self,
-        Hello { peer, incarnation, info, cluster: _ }: Hello,
+        Hello { peer, incarnation, mut info, cluster: _ }: Hello,
         remote: Option<IpAddr>,
         member: Option<PeerId>,
     ) -> Result<(Ticket, Digests), Refusal> {
@@ -57,15 +70,25 @@ impl Roster {
             _ if peer == self.server => return Err(Refusal::Duplicate),
             Some(machine) if remote.is_some() && is_taken(machine) => return Err(Refusal::Duplicate),
             None if remote.is_some() && self.machines.len() >= MAX_MACHINES => return Err(Refusal::Full),
-            Some(_) => self.mark_changed(peer),
-            None => {}
+            Some(_) | None => {}
         }
+        if is_too_old(&info.version) {
+            let refusal = Refusal::TooOld(info.version.clone());
+            info.addr = observed(info.addr, remote);
+            self.list_as_legacy(peer, info);
+            self.machines.entry(peer).and_modify(|machine| machine.member = member);
+            return Err(refusal);
+        }
+
         self.forgotten.remove(&peer);
         self.last_connection += 1;
         let ticket = Ticket { peer, number: self.last_connection, remote };
-        self.entry(peer).abilities = None;
+        if self.machines.contains_key(&peer) {
+            self.mark_changed(peer);
+        }
+        self.entry(peer);
         let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
-        let is_new = machine.source == MachineSource::Unreported;
+        let is_new = !machine.is_reporter();
         machine.source = if remote.is_some() { MachineSource::Remote } else { MachineSource::Local };
         machine.member = member;
         machine.set_slots(None);
@@ -130,7 +153,6 @@ impl Roster {
         let machine = self.machines.get_mut(&peer).ok_or(Refusal::Replaced)?;
         let open = machine.connection.as_mut().filter(|open| open.number == ticket.number).ok_or(Refusal::Replaced)?;
         let previous_ms = machine.last_seen_ms.replace(now_ms).unwrap_or(0);
-        let may_concern_records = !matches!(report, ToServer::Heartbeat | ToServer::Goodbye);
         match report {
             ToServer::Hello(_) => return Err(Refusal::OutOfSequence),
             ToServer::Info(info) => self.set_info(ticket, info),
@@ -175,9 +197,6 @@ impl Roster {
         if let Some(machine) = self.machines.get_mut(&peer) {
             machine.note_report(now_ms);
         }
-        if may_concern_records {
-            self.convert_records(peer);
-        }
         if previous_ms / LAST_SEEN_INTERVAL_MS != now_ms / LAST_SEEN_INTERVAL_MS {
             self.mark_changed(peer);
         }
@@ -197,9 +216,7 @@ impl Roster {
     fn set_info(&mut self, ticket: Ticket, mut info: MachineInfo) {
         self.note_removals(ticket.peer, &info.deployments);
         let Some(machine) = self.machines.get_mut(&ticket.peer) else { return };
-        if let Some(observed) = ticket.remote.filter(|_| info.addr.ip().is_unspecified()) {
-            info.addr.set_ip(observed);
-        }
+        info.addr = observed(info.addr, ticket.remote);
         self.names_changed |= (&machine.info.name, machine.info.addr) != (&info.name, info.addr);
         let removed: Vec<_> = machine.records.keys().filter(|name| !info.deployments.contains(name)).copied().collect();
         machine.set_info(info);
@@ -211,21 +228,8 @@ impl Roster {
         self.hub.read(|overview| overview.files.get(file).filter(|view| view.version == revision.version)?.stored_ms)
     }
 
-    /// A peer of release 0.2.0 takes a control record for a version without content, and reports it as done.
-    fn corrected(&self, peer: PeerId, report: FileReport) -> FileReport {
-        let correct = || {
-            let machine = self.machines.get(&peer)?;
-            let exclusion = machine.exclusion(self.index.readers(&report.file))?;
-            let latest = self.index.latest(&report.file).filter(|it| it.version == report.revision.version)?;
-            Some(machine.deploys(latest.owner.as_ref(), &latest.name).then_some(exclusion))
-        };
-        let Some(error) = correct() else { return report };
-        FileReport { phase: if error.is_some() { Phase::DownloadFailed } else { Phase::Skipped }, error, ..report }
-    }
-
     pub(super) fn apply_files(&mut self, peer: PeerId, files: Vec<FileReport>, at_ms: u64) {
         for report in files {
-            let report = self.without_overtaking(peer, self.corrected(peer, report));
             self.note_result(peer, &report);
             let position = self.index.position(&report.file, report.revision);
             if let Some(position) = position {

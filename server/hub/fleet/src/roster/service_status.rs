@@ -17,7 +17,6 @@ use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 use shared::wire::status::NameKey;
 
-use crate::LegacyProbes;
 use crate::instance::{Instance, is_in};
 use crate::machine::{Machine, running};
 use crate::roster::Roster;
@@ -131,8 +130,6 @@ impl Roster {
         let lacking = survey.rows.iter().filter_map(|(it, _)| Some(it.machine.missing(it.records.first()?))).flatten();
         let missing: BTreeSet<_> = lacking.filter(|name| visible.contains(*name)).cloned().collect();
         let facts = survey.summary(counter.map(|counter| (counter, service)), missing.clone());
-        let unhurried = survey.rows.iter().map(|(it, _)| it.machine).filter(|machine| machine.ignores_urgency());
-        let unhurried = Some(unhurried.map(|machine| machine.name.clone()).collect());
 
         // After an abort, the machines show whether the service works.
         let rollouts = parts.iter().filter_map(|it| self.judge_rollout(it.release.as_ref()?));
@@ -170,7 +167,7 @@ impl Roster {
             names,
             restarted_at,
             groups: Vec::new(),
-            unhurried,
+            unhurried: Vec::new(),
             machines,
         }
     }
@@ -192,8 +189,7 @@ impl Roster {
             return ServiceName { name, id: None, version: None, state: None };
         };
 
-        let legacy = LegacyProbes::default();
-        let base = self.delivery_of(latest, latest.version, &legacy);
+        let base = self.delivery_of(latest, latest.version);
         let deploying = || survey.rows.iter().map(|(it, _)| it).filter(|it| it.record(key).is_some());
         let ids: Vec<_> = deploying().map(|it| it.id).collect();
         let judged: Vec<_> = deploying().filter_map(|it| base.judge(it.id, it.machine, release)).collect();

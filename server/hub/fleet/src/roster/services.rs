@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::name_key;
 use grapevine_control::rollout::services::{Services, declared_policy};
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport};
 use grapevine_control::wire::policy::Policy;
@@ -15,14 +14,11 @@ use grapevine_control::wire::turn::Need;
 use grapevine_storage::store::metadata::FileRecord;
 use shared::format::{listed, natural, printable};
 use shared::ids::FileId;
-use shared::wire::directory;
 use shared::wire::status::NameKey;
 use shared::wire::update::FileUpdate;
 
 use crate::machine::Machine;
 use crate::roster::Roster;
-
-const MAX_OLD_DIRECTORY_BYTES: u64 = 64 << 30;
 
 /// The declared services that a name belongs to.
 #[derive(Debug, Default)]
@@ -184,15 +180,6 @@ impl Roster {
                 && let Some(missing) = &record.awaited
             {
                 note(format!("the service has not started, because it lacks {missing}"), machine);
-            }
-        }
-        for machine in self.machines.values().filter(|machine| machine.ignores_slots(name)) {
-            note("too old to keep to max-parallel after a failure; upgrade it to Grapevine 0.6.0".to_owned(), machine);
-        }
-        if latest.content_type == directory::MEDIA_TYPE && latest.size_bytes > MAX_OLD_DIRECTORY_BYTES {
-            let deployers = self.machines.values().filter(|it| it.info.deployments.contains(&name));
-            for machine in deployers.filter(|it| !it.can(Ability::UnpacksLargeDirectories)) {
-                note("too old for a directory of more than 64 GiB; upgrade it to Grapevine 0.5.0".to_owned(), machine);
             }
         }
         let has_missed = |record: &DeploymentReport| {

@@ -6,7 +6,6 @@ use shared::ids::PeerId;
 use shared::wire::fleet::RolloutState;
 use shared::wire::status::{Phase, Revision};
 
-use crate::delivery::LegacyProbes;
 use crate::machine::{Machine, Standings};
 use crate::roster::Roster;
 use crate::standing::{Facts, Standing};
@@ -46,9 +45,9 @@ impl Roster {
         let due = self.machines.iter().filter(|(id, _)| !changed.is_empty() || stale.contains(id));
         let refresh = |(id, machine): (&PeerId, &Machine)| {
             let standings = if stale.contains(id) {
-                self.assess(id, machine, &all, Standings::default())
+                self.assess(machine, &all, Standings::default())
             } else {
-                self.assess(id, machine, &changed, machine.standings.without(&changed))
+                self.assess(machine, &changed, machine.standings.without(&changed))
             };
             (*id, standings)
         };
@@ -58,13 +57,12 @@ impl Roster {
     }
 
     /// Adds the positions in `scope`. Most have no facts but their phase, so one standing serves all that are in it.
-    fn assess(&self, id: &PeerId, machine: &Machine, scope: &RoaringBitmap, mut standings: Standings) -> Standings {
+    fn assess(&self, machine: &Machine, scope: &RoaringBitmap, mut standings: Standings) -> Standings {
         let mut unreported = self.index.live() & scope;
         let special = self.special_positions(machine) & &unreported;
-        let legacy = LegacyProbes::default();
         for position in &special {
             if let Some(update) = self.index.latest_at(position) {
-                standings.add(self.delivery_of_update(update, &legacy).standing(id, machine), &[position].into());
+                standings.add(self.delivery_of_update(update).standing(machine), &[position].into());
                 standings.ahead.extend(machine.is_ahead_of(update).then_some(position));
             }
         }

@@ -9,7 +9,6 @@ use grapevine_control::wire::deploy_status::{Details, LiveRelease};
 use grapevine_control::wire::roster::SharedRoster;
 use grapevine_control::wire::status_message::ToServer;
 use grapevine_net::pki::member_registry::EnrolledPeer;
-use grapevine_storage::store::deployments::DeploymentChanges;
 use shared::gossip::close_reason;
 use shared::gossip::close_reason::Refusal::RevokedSigner;
 use shared::gossip::signatures::Verifier;
@@ -19,7 +18,6 @@ use shared::rng::Rng;
 use shared::wire::broadcast::Source;
 use shared::wire::census::Record;
 use shared::wire::condition::Condition;
-use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::roster::MachineSource;
 use shared::wire::signed::SignedUpdate;
@@ -76,7 +74,7 @@ fn join(roster: &mut Roster, files: Vec<FileReport>) -> (Ticket, usize) {
 
 fn row(roster: &mut Roster, update: &FileUpdate) -> DeliveryMachine {
     let record = FileRecord::told(update, 0).unwrap();
-    roster.delivery(&record, update.version, &LegacyProbes::default()).machines.remove(0)
+    roster.delivery(&record, update.version).machines.remove(0)
 }
 
 fn save(roster: &mut Roster, store: &mut Store) {
@@ -268,10 +266,50 @@ fn names_are_unique_and_printable() {
     assert_eq!(names, ["a", "b:1", "b:2#0303030303", "b:2#0404040404", "c\u{FFFD}[2J", "127.0.0.1"]);
 }
 
+fn old_hello() -> Hello {
+    let mut hello = hello(PEER, "web", 1);
+    hello.info.version = "0.6.0".to_owned();
+    hello
+}
+
 #[test]
-fn legacy_peer_is_done_only_on_request_and_stays_forgotten_until_it_returns() {
+fn old_peer_is_refused_and_never_done_until_it_is_upgraded() {
     let (mut server, file) = (roster(Loaded::default()), update(1, 1));
-    let record = Record {
+    server.register(&file, true);
+    let ticket = join(&mut server, vec![report(&file, Phase::Done)]).0;
+    server.disconnect(ticket, MachineState::Offline);
+
+    let notice = "runs Grapevine 0.6.0, and the server needs 0.7.0 or later; upgrade it";
+    assert_eq!(connect(&mut server, old_hello()).unwrap_err().to_string(), format!("this machine {notice}"));
+    let delivery = server.delivery(&FileRecord::told(&file, 0).unwrap(), file.version);
+    assert_eq!((delivery.complete, delivery.counts.legacy, delivery.machines[0].detail.as_str()), (false, 1, notice));
+    assert!(server.complete_positions().is_empty());
+    let accepted = delivery.without_legacy().counts;
+    assert_eq!((accepted.expected, accepted.done, accepted.skipped), (0, 0, 1));
+
+    join(&mut server, vec![report(&file, Phase::Done)]);
+    assert_eq!((row(&mut server, &file).state, server.list()[0].legacy), (RolloutState::Done, false));
+}
+
+#[test]
+fn legacy_machine_is_stored_once_and_survives_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut store, loaded) = Store::open(dir.path()).unwrap();
+    let mut server = roster(loaded);
+    connect(&mut server, old_hello()).unwrap_err();
+    save(&mut server, &mut store);
+    connect(&mut server, old_hello()).unwrap_err();
+    assert!(server.unsaved.is_empty());
+
+    let listed = roster(Store::open(dir.path()).unwrap().1).list().remove(0);
+    assert_eq!((listed.name.as_str(), listed.legacy, listed.state), ("web", true, MachineState::Offline));
+    assert_eq!(serde_json::from_str::<MachineSource>("\"legacy\"").unwrap(), MachineSource::Legacy);
+}
+
+#[test]
+fn census_lists_an_old_peer_as_legacy_and_a_silent_one_as_offline() {
+    let (mut server, file) = (roster(Loaded::default()), update(1, 1));
+    let record = |version: &str| Record {
         peer: PEER,
         source: Source(1),
         started: 1,
@@ -284,28 +322,17 @@ fn legacy_peer_is_done_only_on_request_and_stays_forgotten_until_it_returns() {
         applied: 0,
         duplicates: 0,
         load: 0,
-        version: "0.1.0".into(),
+        version: version.into(),
     };
-    server.recorded(&record);
-    server.probed(PEER, Some(true));
-    for (bytes, accept, complete) in [(10, false, false), (9, true, false), (10, true, true)] {
-        let probes = LegacyProbes { held_bytes: [(PEER, bytes)].into(), accept };
-        let rollout = server.delivery(&FileRecord::told(&file, 0).unwrap(), file.version, &probes);
-        assert_eq!((rollout.complete, rollout.counts.legacy), (complete, u32::from(!complete)));
+    for (version, state) in [("0.1.0", RolloutState::Legacy), ("0.10.0", RolloutState::Offline)] {
+        server.recorded(&record(version));
+        assert!(!server.expire(Duration::ZERO, |_| false));
+        assert_eq!(row(&mut server, &file).state, state);
     }
-    server.probed(PEER, None);
-    assert!(!server.expire(Duration::ZERO, |_| false));
-    assert_eq!(row(&mut server, &file).state, RolloutState::Offline);
+
     server.forget(PEER);
-    server.unrecorded(PEER);
-    server.recorded(&record);
+    server.recorded(&record("0.1.0"));
     assert_eq!(server.list(), []);
-    server.set_neighbour(PEER, Some(record.addr));
-    assert!(server.refresh_links(|_| false));
-    assert_eq!(row(&mut server, &file).state, RolloutState::Legacy);
-    server.probed(PEER, Some(false));
-    let probes = LegacyProbes { held_bytes: [(PEER, 0)].into(), accept: true };
-    assert_eq!(server.delivery(&FileRecord::told(&file, 0).unwrap(), file.version, &probes).counts.skipped, 1);
 }
 
 #[test]
@@ -316,7 +343,7 @@ fn ephemeral_machine_does_not_expire_while_it_has_a_neighbour() {
     server.disconnect(ticket, MachineState::Offline);
     for link in [Some(hello.info.addr), None] {
         server.set_neighbour(PEER, link);
-        server.refresh_links(|_| false);
+        server.refresh_links();
         assert_eq!(server.expire(Duration::ZERO, |_| false), link.is_none());
     }
 }
@@ -437,53 +464,6 @@ fn version_that_was_unhealthy_stays_failed_after_a_restart() {
     let stored = serde_json::to_string(&machine.stored()).unwrap();
     let restored = Machine::restore(serde_json::from_str(&stored).unwrap(), FileStates::default());
     assert_eq!(restored.unrecovered, machine.unrecovered);
-}
-
-#[test]
-fn machine_that_is_too_old_for_a_large_directory_is_named() {
-    let mut roster = roster(Loaded::default());
-    let update = update(1, 1);
-    let record = FileRecord::told(&update, 0).unwrap();
-    for (number, name) in [(1, "old"), (2, "new")] {
-        let mut hello = hello(PeerId([number; 32]), name, number.into());
-        hello.info.deployments.push(name_key(&record.owner, &record.name));
-        let (ticket, _) = connect(&mut roster, hello).unwrap();
-        if name == "new" {
-            roster.report(ticket, ToServer::Abilities(Abilities::own(false))).unwrap();
-        }
-    }
-    let mut notes = |gib: u64, content_type: &str| {
-        let record = FileRecord { size_bytes: gib << 30, content_type: content_type.to_owned(), ..record.clone() };
-        roster.delivery(&record, update.version, &LegacyProbes::default()).notes
-    };
-    assert_eq!(
-        notes(65, MEDIA_TYPE),
-        ["old: too old for a directory of more than 64 GiB; upgrade it to Grapevine 0.5.0"]
-    );
-    assert_eq!([notes(64, MEDIA_TYPE).len(), notes(65, "application/octet-stream").len()], [0, 0]);
-}
-
-#[test]
-fn overtaken_version_has_failed_only_on_the_older_peers_that_tried_it() {
-    let mut server = roster(Loaded::default());
-    let halted = update(1, 1);
-    server.register(&halted, true);
-    for (number, errors) in [(1, &["health: down", "a candidate runs instead"][..]), (2, &["a candidate runs instead"])]
-    {
-        let mut hello = hello(PeerId([number; 32]), "web", number.into());
-        hello.info.version = "0.5.0".to_owned();
-        hello.info.deployments.extend(key_of(&halted));
-        let ticket = connect(&mut server, hello).unwrap().0;
-        for &error in errors {
-            let failure = FileReport { error: Some(error.to_owned()), ..report(&halted, Phase::ExportFailed) };
-            server.report(ticket, ToServer::Files(vec![failure])).unwrap();
-        }
-    }
-
-    let mut changes = DeploymentChanges::default();
-    server.take_deployment_changes(&mut changes);
-    assert_eq!(changes.outcomes[&(halted.file.clone(), halted.version)].1, [PEER]);
-    assert_eq!(row(&mut server, &halted).detail, "health: down");
 }
 
 fn names(roster: &mut Roster) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Holds what connected machines report about staged rollouts, and sends them the server's requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use grapevine_control::wire::deploy_report::Content;
 use grapevine_control::wire::rollout::Rollout;
@@ -11,16 +11,12 @@ use shared::wire::roster::MachineSource;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use shared::wire::update::FileUpdate;
 
-use crate::delivery::explain_old_configuration;
 use crate::machine::{Machine, Trials};
 use crate::roster::Roster;
 use crate::versions::key_of;
 
 impl Trials {
-    pub(super) fn record(&mut self, TrialReport { file, rollout, mut progress }: TrialReport) {
-        if let Progress::Failed(failure) = &mut progress {
-            failure.reason = explain_old_configuration(std::mem::take(&mut failure.reason));
-        }
+    pub(super) fn record(&mut self, TrialReport { file, rollout, progress }: TrialReport) {
         let has_left = progress.has_left();
         self.granted.retain(|_, it| it.file != file || (Some(rollout), has_left) <= (it.rollout, false));
         let reports = &mut self.reports;
@@ -88,10 +84,10 @@ impl Roster {
         self.index.latest(&candidate.update.file).is_some_and(|latest| latest.version >= candidate.base)
     }
 
-    /// Sends every machine in a rollout its position, if that has changed and it is not in `withheld`.
-    pub(crate) fn send_offers(&mut self, rollout: &Rollout, withheld: &BTreeSet<PeerId>, now_ms: u64) {
+    /// Sends every machine in a rollout its position, if that has changed.
+    pub(crate) fn send_offers(&mut self, rollout: &Rollout, now_ms: u64) {
         let file = &rollout.candidate.update.file;
-        for id in rollout.trials.keys().filter(|id| !withheld.contains(id)) {
+        for id in rollout.trials.keys() {
             let is_reader = |machine: &Machine| machine.exclusion(self.index.readers(file)).is_none();
             let may_know = self.knows_base(rollout) && self.machines.get(id).is_some_and(is_reader);
             let is_allowed = |request: &ToMachine| may_know || matches!(request, ToMachine::End(_));

@@ -8,7 +8,6 @@ use grapevine_base::hint::Hint;
 use grapevine_base::timers::scaled;
 use grapevine_control::rollout::gate::{Findings, Ledger};
 use grapevine_control::rollout::services::Services;
-use grapevine_control::wire::ability::Ability;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::halt::{Halt, HaltRemedy};
 use grapevine_control::wire::slot::{Change, Grant, Purpose, Slot};
@@ -41,19 +40,10 @@ impl Machine {
         self.trials().and_then(|trials| trials.told.get(&name)).is_some_and(|(order, ..)| order.delay_ms.is_some())
     }
 
-    /// Returns whether it takes turns for the name, but goes ahead without one when its service is unhealthy.
-    pub(super) fn ignores_slots(&self, name: NameKey) -> bool {
-        !self.can(Ability::KeepsSlots) && self.is_told_of_policy(name)
-    }
-
     fn grant(&mut self, slot: &Slot) {
         let Purpose::Turn { number, soak_ms } = slot.purpose else { return };
-        if self.slots.is_none() {
-            for name in &slot.names {
-                let delay_ms = self.is_told_of_policy(*name).then_some(ENDLESS_MS);
-                self.tell(TurnOrder { name: *name, delay_ms, granted: number });
-            }
-        } else if let Some(open) = &mut self.connection
+        if self.slots.is_some()
+            && let Some(open) = &mut self.connection
             && open.trials.as_ref().is_some_and(|trials| !trials.told_grants.contains(&number))
             && open.request(ToMachine::Grant(Grant {
                 request: number,
@@ -93,11 +83,9 @@ impl Machine {
         let is_waiting = self.is_waiting(&order.name);
         let claim = self.records.get(&order.name).map_or(0, |record| record.claim.number);
         let is_due = |(told, answered, at): &(TurnOrder, u64, Instant)| {
-            (told.delay_ms != order.delay_ms || told.granted < order.granted)
-                || (is_waiting && (*answered < claim || at.elapsed() >= scaled(REMINDER)))
+            told.delay_ms != order.delay_ms || (is_waiting && (*answered < claim || at.elapsed() >= scaled(REMINDER)))
         };
-        if !self.is_old()
-            && self.trials().is_some_and(|trials| trials.told_hold >= self.hold.mark)
+        if self.trials().is_some_and(|trials| trials.told_hold >= self.hold.mark)
             && self.trials().is_some_and(|trials| trials.told.get(&order.name).is_none_or(is_due))
             && let Some(open) = self.connection.as_mut().filter(|open| open.request(ToMachine::Turn(order)))
             && let Some(trials) = &mut open.trials
@@ -134,7 +122,7 @@ impl Roster {
     /// Sends the machines the `stored` records that they lack. Returns those of theirs that are newer.
     pub(crate) fn exchange_policies(&mut self, stored: &BTreeMap<FileId, PolicyRecord>) -> BTreeSet<PolicyRecord> {
         let named: BTreeMap<_, _> = stored.values().filter_map(|it| Some((self.key_of_file(&it.file)?, it))).collect();
-        for machine in self.machines.values_mut().filter(|machine| !machine.is_old()) {
+        for machine in self.machines.values_mut() {
             for (name, record) in machine.info.deployments.iter().filter_map(|name| named.get_key_value(name)) {
                 if let Some(open) = &mut machine.connection
                     && open.trials.as_ref().is_some_and(|trials| trials.told_policies.get(name) < Some(&record.at_ms))
@@ -179,11 +167,6 @@ impl Roster {
         turns.chain(self.stalled.get(&name).map(Arc::as_ref)).filter(|wait| wait.is_blocked()).max().cloned()
     }
 
-    /// Returns the peers of Grapevine 0.3.0 that must hear nothing about a name before their turn.
-    pub(crate) fn withheld(&self, name: NameKey) -> BTreeSet<PeerId> {
-        self.machines.iter().filter(|(_, it)| it.waits.contains_key(&name) && it.is_old()).map(|(id, _)| *id).collect()
-    }
-
     /// Returns a machine on which the latest version of a fleet configuration has failed. That halts it even without a policy.
     pub(super) fn rejecter(&self, key: NameKey) -> Option<&Machine> {
         let latest = self.index.latest(self.file_of(key)?)?.version;
@@ -205,7 +188,7 @@ impl Roster {
             names: machine.info.deployments.clone(),
             live: Vec::new(),
         };
-        self.machines.iter().filter(|(_, it)| !it.info.deployments.is_empty() && !it.is_old()).map(presume).collect()
+        self.machines.iter().filter(|(_, it)| !it.info.deployments.is_empty()).map(presume).collect()
     }
 
     /// Explains why the machines that wait for a turn get none, if there are any.

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use grapevine_control::rollout::gate::Ledger;
-use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::slot::Slot;
 use shared::ids::PeerId;
 use shared::wire::roster::MachineSource;
@@ -18,7 +17,6 @@ fn stand_in(slot: &Slot) -> Machine {
     let mut machine = Machine {
         source: MachineSource::Remote,
         name: slot.machine.short(),
-        abilities: Some(Abilities::own(false)),
         zone: slot.zone.clone(),
         ..Machine::unreported()
     };

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
 use shared::wire::accounts::{Accounts, SessionRecord};
 use tokio::runtime::Handle;
@@ -16,7 +17,6 @@ use crate::accounts::{AccountsError, load};
 use crate::database::SharedDb;
 use crate::database::documents::{self, ACCOUNTS, Document, SESSIONS};
 use crate::sql::{column_error, encoding_error};
-use crate::sqlite::DbError;
 
 /// Sessions by the hex-encoded BLAKE3 hash of their ID.
 pub(super) type Records = BTreeMap<String, SessionRecord>;

@@ -5,8 +5,7 @@ use std::fmt::{self, Debug};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-
-use crate::blobs::error::BlobError;
+use grapevine_blob::error::BlobError;
 
 pub type Request<'a, T> = BoxFuture<'a, Result<T, BlobError>>;
 

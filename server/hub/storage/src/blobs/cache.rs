@@ -7,6 +7,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_blob::arrival::Arrival;
+use grapevine_blob::damage::BlobFault;
+use grapevine_blob::error::BlobError;
+use grapevine_blob::listing::{hashes_in, size_at};
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use tokio::sync::{Semaphore, watch};
@@ -14,14 +18,13 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::blobs::BlobStore;
 use crate::blobs::cache::usage::Usage;
-use crate::blobs::damage::BlobFault;
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::error::BlobError;
 use crate::blobs::objects::Objects;
-use crate::blobs::reader::{Arrival, BlobRange, BlobReader};
+use crate::blobs::reader::await_arrival;
+use crate::blobs::reader::{BlobRange, BlobReader};
 use crate::blobs::writer::StagedBlob;
-use crate::blobs::{BlobStore, hashes_in, size_at};
 
 /// Downloads from the bucket that run at once. Further ones wait.
 const MAX_DOWNLOADS: usize = 32;
@@ -108,7 +111,7 @@ impl Cache {
     /// Waits until the whole blob is cached.
     pub(crate) async fn fetch(self: &Arc<Self>, hash: ContentHash, size_bytes: u64) -> Result<(), BlobError> {
         match self.follow(hash, size_bytes) {
-            Some(mut arrival) => Arrival::wait(&mut arrival, |_| false).await.map(drop),
+            Some(mut arrival) => await_arrival(&mut arrival, |_| false).await.map(drop),
             None => Ok(()),
         }
     }

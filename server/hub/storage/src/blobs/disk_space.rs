@@ -10,12 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use grapevine_base::os;
+use grapevine_blob::error::BlobError;
 use parking_lot::Mutex;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 use tracing::{info, warn};
-
-use crate::blobs::error::BlobError;
 
 pub const RESERVE_FILE: &str = "reserve";
 /// Delay before retrying a failed allocation of the reserve.

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use grapevine_blob::error::BlobError;
+use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
 use rusqlite::params;
 use shared::ids::ContentHash;
@@ -21,10 +23,9 @@ use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use crate::blobs::bucket::Bucket;
-use crate::blobs::error::BlobError;
+use crate::blobs::error::unavailable;
 use crate::database::SharedDb;
 use crate::sql::{Sql, json_list, to_column};
-use crate::sqlite::DbError;
 
 /// Keys leased at once, so that most uploads need no commit of their own for that.
 const LEASE_BATCH: usize = 32;
@@ -127,13 +128,8 @@ impl Objects {
         if self.retention_s == 0 {
             return Ok(None);
         }
-        let Some(located) = self.locate(content).await? else { return Ok(None) };
+        let Some(located) = self.locate(content).await.map_err(unavailable)? else { return Ok(None) };
         Ok(self.has_packs(&located.layout).await?.then_some(located.key))
-    }
-
-    /// Returns whether every running host can read layered blobs.
-    pub(crate) async fn are_hosts_upgraded(&self) -> Result<bool, DbError> {
-        self.db.query(|sql| sql.scalar("SELECT NOT EXISTS (SELECT FROM hosts WHERE schema_version < 2)", &[])).await
     }
 
     /// Returns whether the bucket has every pack of a blob, with the right size.
@@ -167,7 +163,7 @@ impl Objects {
     pub(crate) async fn collect(self: &Arc<Self>) -> Result<bool, BlobError> {
         let abandoned = self.abandoned.lock().clone();
         let (objects, count) = (Arc::clone(self), abandoned.len());
-        let released = self.db.write(move |sql| objects.release_unused(sql, &abandoned)).await?;
+        let released = self.db.write(move |sql| objects.release_unused(sql, &abandoned)).await.map_err(unavailable)?;
         self.abandoned.lock().drain(..count);
 
         // Postponing the deletion leases it to this process.
@@ -176,14 +172,14 @@ impl Objects {
                          ORDER BY delete_after LIMIT ?1 FOR UPDATE SKIP LOCKED))
                      RETURNING key, upload_id";
         let claim = move |sql: &dyn Sql| sql.all(claim, params![COLLECT_BATCH], |row| Ok((row.get(0)?, row.get(1)?)));
-        let garbage: Vec<(String, Option<String>)> = self.db.query(claim).await?;
+        let garbage: Vec<(String, Option<String>)> = self.db.query(claim).await.map_err(unavailable)?;
         let deletions = stream::iter(garbage).map(|(key, upload)| self.delete(key, upload));
         let deleted: Vec<String> = deletions.buffer_unordered(CONCURRENT_DELETIONS).try_collect().await?;
         let has_more = released.max(deleted.len()) == COLLECT_BATCH as usize;
         if !deleted.is_empty() {
             let delete =
                 "DELETE FROM objects WHERE key = ANY (ARRAY (SELECT json_array_elements_text(?1::text::json)))";
-            self.db.query(move |sql| sql.execute(delete, params![json_list(deleted)])).await?;
+            self.db.query(move |sql| sql.execute(delete, params![json_list(deleted)])).await.map_err(unavailable)?;
         }
         Ok(has_more)
     }

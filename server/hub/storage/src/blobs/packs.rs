@@ -5,17 +5,18 @@ use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
+use grapevine_blob::error::BlobError;
+use grapevine_blob::manifests::parse_valid;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::content::sharing::{Matches, Packing, plan};
 use shared::ids::ContentHash;
 use shared::wire::layout::{Extent, Layout};
 
-use crate::blobs::error::BlobError;
-use crate::blobs::manifests::parse_valid;
+use crate::blobs::error::unavailable;
 use crate::blobs::objects::{LeasedKey, Objects};
 use crate::blobs::upload::Upload;
 use crate::sql::{Sql, json_list};
-use crate::sqlite::DbError;
 
 /// How an uploaded object is completed by the packs of its base.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl Objects {
         manifest: Vec<u8>,
         base: ContentHash,
     ) -> Result<Option<Layers>, BlobError> {
-        let Some(located) = self.locate(base).await? else { return Ok(None) };
+        let Some(located) = self.locate(base).await.map_err(unavailable)? else { return Ok(None) };
         if !self.has_packs(&located.layout).await? {
             return Ok(None);
         }

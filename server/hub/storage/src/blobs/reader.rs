@@ -10,15 +10,14 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use grapevine_base::blocking::{Blocking, spawn_blocking};
 use grapevine_base::error_chain::explain;
+use grapevine_blob::arrival::Arrival;
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, directory};
-use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::ids::{ChunkHash, ContentHash, ManifestHash};
 use tokio::sync::watch;
-
-use crate::blobs::damage::{BlobFault, Inode};
-use crate::blobs::error::BlobError;
-use crate::blobs::manifests;
 
 /// Identifies a blob and the byte range to read.
 #[derive(Debug, Clone)]
@@ -32,33 +31,18 @@ pub struct BlobRange {
     pub part: Range<u64>,
 }
 
-/// The state of a blob that is arriving from the shared bucket or from a client.
-#[derive(Debug, Clone, Default)]
-pub struct Arrival {
-    /// The incomplete blob and its manifest, once it has begun to arrive.
-    pub opened: Option<(Blob, Arc<Manifest>)>,
-    /// Length of the part of the blob that is complete, apart from the `skipped` chunks.
-    pub bytes: u64,
-    pub skipped: Arc<BitSet>,
-    /// Number of leading chunks that are known to match the manifest. The other data is unverified.
-    pub verified: u32,
-    pub(super) result: Option<Result<(), Arc<BlobError>>>,
-}
-
-impl Arrival {
-    /// Waits until `is_ready` holds or the download has ended.
-    pub(super) async fn wait(
-        arrival: &mut watch::Receiver<Self>,
-        is_ready: impl Fn(&Self) -> bool,
-    ) -> Result<Self, BlobError> {
-        let now = arrival.wait_for(|now| now.result.is_some() || is_ready(now)).await;
-        let now = now.map_err(|_cancelled| BlobError::Interrupted)?.clone();
-        match now.result.as_ref().and_then(|result| result.as_ref().err()).map(|error| &**error) {
-            None => Ok(now),
-            Some(BlobError::Bad(fault)) => Err(BlobError::Bad(*fault)),
-            Some(error) if error.is_disk_full() => Err(BlobError::NoRoom),
-            Some(error) => Err(BlobError::Unavailable(explain(error))),
-        }
+/// Waits until `is_ready` holds or the download has ended.
+pub(super) async fn await_arrival(
+    arrival: &mut watch::Receiver<Arrival>,
+    is_ready: impl Fn(&Arrival) -> bool,
+) -> Result<Arrival, BlobError> {
+    let now = arrival.wait_for(|now| now.result.is_some() || is_ready(now)).await;
+    let now = now.map_err(|_cancelled| BlobError::Interrupted)?.clone();
+    match now.result.as_ref().and_then(|result| result.as_ref().err()).map(|error| &**error) {
+        None => Ok(now),
+        Some(BlobError::Bad(fault)) => Err(BlobError::Bad(*fault)),
+        Some(error) if error.is_disk_full() => Err(BlobError::NoRoom),
+        Some(error) => Err(BlobError::Unavailable(explain(error))),
     }
 }
 
@@ -105,7 +89,7 @@ impl BlobReader {
 
     /// Reads the first chunk of `part` from a blob that is being downloaded.
     pub(super) async fn follow(mut arrival: watch::Receiver<Arrival>, part: Range<u64>) -> Result<Self, BlobError> {
-        let opened = Arrival::wait(&mut arrival, |now| now.opened.is_some()).await?.opened;
+        let opened = await_arrival(&mut arrival, |now| now.opened.is_some()).await?.opened;
         let (blob, manifest) = opened.ok_or(BlobError::Interrupted)?;
         let inode = Inode::of(&blob.metadata().map_err(BlobError::io("read a blob"))?);
         let next = manifest.chunk_at(part.start);
@@ -159,7 +143,7 @@ impl Source {
     async fn read_on_arrival(mut self) -> Result<ReadBlock, BlobError> {
         let end = self.next_chunk().map_or(0, |chunk| chunk.offset + u64::from(chunk.len_bytes));
         if let Some(arrival) = &mut self.arrival {
-            Arrival::wait(arrival, |now| now.bytes >= end).await?;
+            await_arrival(arrival, |now| now.bytes >= end).await?;
         }
         spawn_blocking(move || self.read()).await.map_err(|_panicked| BlobError::Interrupted)?
     }

@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
 use grapevine_blob::{Blob, digest, sharing};
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::rechunker::{Piece, Rechunker, manifest_of};
@@ -12,9 +14,7 @@ use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::manifest::Chunk;
 use tempfile::NamedTempFile;
 
-use crate::blobs::damage::{BlobFault, Inode};
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::error::BlobError;
 use crate::blobs::temporary::Temporary;
 
 /// The earlier version, and the parts of it that the new blob repeats.

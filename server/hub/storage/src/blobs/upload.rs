@@ -8,10 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_blob::error::BlobError;
 use tokio::sync::{SemaphorePermit, watch};
 use tokio::task::JoinSet;
 
-use crate::blobs::error::BlobError;
+use crate::blobs::error::unavailable;
 use crate::blobs::objects::{BUFFER_KIB, LeasedKey, Objects};
 
 const MIN_PART_BYTES: u64 = 8 << 20;
@@ -85,7 +86,7 @@ impl Upload {
         if self.uploaded.is_some() {
             return self.join().await;
         }
-        let lease = self.source.objects.lease().await?;
+        let lease = self.source.objects.lease().await.map_err(unavailable)?;
         let (data, _permit) = match self.content {
             Some(content) => (content, None),
             None => self.source.read(0..bytes).await?,
@@ -114,12 +115,13 @@ impl Source {
         written: watch::Receiver<Written>,
         uploaded: watch::Sender<u64>,
     ) -> Result<LeasedKey, BlobError> {
-        let (lease, bucket, part_bytes) = (self.objects.lease().await?, &self.objects.bucket, self.part_bytes);
+        let (lease, bucket, part_bytes) =
+            (self.objects.lease().await.map_err(unavailable)?, &self.objects.bucket, self.part_bytes);
         let upload = bucket.begin_upload(&lease.key).await?;
         if let Err(error) = lease.record_upload(upload.clone()).await {
             // No other host can know of this upload. If the abort fails too, it has no parts.
             drop(bucket.abort_upload(&lease.key, &upload).await);
-            return Err(error.into());
+            return Err(unavailable(error));
         }
         let ranges = stream::unfold((0, written), move |(start, mut written)| async move {
             let is_ready = |now: &Written| now.is_complete || now.bytes >= start + part_bytes;

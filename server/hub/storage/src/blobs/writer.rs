@@ -11,6 +11,8 @@ use std::{io, thread};
 
 use bytes::Bytes;
 use grapevine_base::blocking::{Blocking, spawn_blocking};
+use grapevine_blob::arrival::Arrival;
+use grapevine_blob::error::BlobError;
 use grapevine_blob::{Blob, directory};
 use sha2::{Digest as _, Sha256};
 use shared::content::bitset::BitSet;
@@ -22,9 +24,7 @@ use tempfile::NamedTempFile;
 use tokio::sync::watch;
 
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::error::BlobError;
 use crate::blobs::objects::Objects;
-use crate::blobs::reader::Arrival;
 use crate::blobs::sharing::{Completed, Sharing};
 use crate::blobs::temporary::Temporary;
 use crate::blobs::upload::Upload;

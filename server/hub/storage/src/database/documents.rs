@@ -1,13 +1,13 @@
 //! Small JSON documents that all hosts share and cache: the accounts, the sessions, the roster and the last
 //! reports of offline machines.
 
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::PeerId;
 use uuid::Uuid;
 
 use crate::database::SharedDb;
 use crate::sql::{Sql, json_list};
-use crate::sqlite::DbError;
 
 pub const ACCOUNTS: &str = "accounts";
 pub const SESSIONS: &str = "sessions";

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::events::Hub;
+use grapevine_blob::damage::BlobFault;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 use shared::wire::condition::Condition;
 use tracing::{error, info};
-
-use crate::blobs::damage::BlobFault;
 
 /// Maximum number of bad blobs tracked. Further ones are detected again on each access.
 const MAX_TRACKED: usize = 10_000;

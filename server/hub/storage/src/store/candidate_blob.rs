@@ -1,16 +1,16 @@
 //! Keeps the content of a candidate from being deleted.
 //!
-//! Clean-up, backups, checks and the hosts of older releases all find blobs through `versions`, so a candidate has a row
+//! Clean-up, backups and checks all find blobs through `versions`, so a candidate has a row
 //! there. The row belongs to a placeholder in `files` that is deleted and has no current version, so no listing,
 //! republication or search joins the two. Both rows are reused and never removed, because backups count versions.
 
 use grapevine_control::wire::trial::candidate_id;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, PeerId, Version};
 
 use crate::sql::{Sql, to_column};
-use crate::sqlite::DbError;
 use crate::store::metadata::{self, FileRecord, select_versions};
 
 /// The placeholder itself is at version 1.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use grapevine_base::blocking::Erased;
+use grapevine_blob::error::BlobError;
+use grapevine_sqlite::{Db, DbError};
 use rusqlite::Connection;
 use shared::ids::{ContentHash, UserId};
 use shared::wire::event::{Audience, Event};
@@ -10,13 +12,11 @@ use shared::wire::installation::LoggedChange;
 use shared::wire::queue::ChangeKind;
 use tracing::warn;
 
-use crate::blobs::error::BlobError;
 use crate::blobs::objects::LeasedKey;
 use crate::blobs::packs::Layers;
 use crate::blobs::writer::StagedBlob;
 use crate::database::SharedDb;
 use crate::sql::{Sql, encoding_error};
-use crate::sqlite::{Db, DbError};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::{Store, StoreInner};

@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use grapevine_base::clock;
+use grapevine_blob::damage::BlobFault;
+use grapevine_sqlite::DbError;
 use shared::gossip::config::VERSION_STEP;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, PeerId, UserId};
 use shared::wire::queue::ChangeKind;
 use uuid::Uuid;
 
-use crate::blobs::damage::BlobFault;
 use crate::blobs::writer::StagedBlob;
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;

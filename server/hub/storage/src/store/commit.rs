@@ -9,17 +9,17 @@ mod set;
 
 use grapevine_base::clock;
 use grapevine_base::names::Name;
+use grapevine_blob::error::BlobError;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_control::wire::trial::{Candidate, RolloutId};
+use grapevine_sqlite::DbError;
 use shared::ids::{ContentHash, FileId, UserId, Version};
 use shared::wire::queue::ChangeKind;
 use shared::wire::update::FileUpdate;
 
-use crate::blobs::error::BlobError;
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::commit::plan::{Plan, Step, Terms};
 use crate::store::error::{NameConflict, StoreError};
@@ -109,7 +109,7 @@ pub enum CommitError {
     #[error(transparent)]
     Readers(#[from] ReadersError),
     #[error(
-        "the name has a policy, but no online machine of release 0.3.0 or later deploys it; start one, or bypass the \
+        "the name has a policy, but no online machine deploys it; start one, or bypass the \
          stages with `push --now` or `?now=true`"
     )]
     NoMachine,

@@ -5,16 +5,17 @@ use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
+use grapevine_blob::arrival::Arrival;
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::manifests;
 use shared::content::manifest::Manifest;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::blobs::damage::{BlobFault, Inode};
-use crate::blobs::error::BlobError;
-use crate::blobs::manifests;
-use crate::blobs::reader::{Arrival, BlobRange, BlobReader};
+use crate::blobs::reader::{BlobRange, BlobReader};
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 use crate::store::Store;
 use crate::store::bad_blobs::BadBlob;

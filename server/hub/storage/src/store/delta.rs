@@ -8,6 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::QualifiedName;
+use grapevine_blob::arrival::Arrival;
+use grapevine_blob::error::BlobError;
 use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use shared::content::bitset::BitSet;
 use shared::content::block_patch::{self, PatchError};
@@ -16,8 +18,6 @@ use shared::content::sharing::{MIN_SHARED_BYTES, chunks};
 use shared::ids::ChunkHash;
 use tokio::sync::watch;
 
-use crate::blobs::error::BlobError;
-use crate::blobs::reader::Arrival;
 use crate::blobs::writer::{BlobWriter, StagedBlob};
 use crate::store::Store;
 use crate::store::error::StoreError;
@@ -57,11 +57,8 @@ impl Store {
     pub async fn receive_delta(&self, name: &QualifiedName, bytes_max: u64) -> Result<DeltaWriter, StoreError> {
         let known = self.known_chunks(name).await?;
         let mut blob = self.receive(bytes_max).await?;
-        let is_upgraded = self.are_hosts_upgraded().await?;
-        if is_upgraded {
-            blob.skip_sha256();
-        }
-        let may_share = known.latest.is_some() && is_upgraded;
+        blob.skip_sha256();
+        let may_share = known.latest.is_some();
         let store = self.clone();
         Ok(DeltaWriter { store, known, short_chunks: HashMap::new(), blob, run: 0..0, may_share, is_sharing: false })
     }
@@ -72,8 +69,9 @@ impl Store {
     /// Fails if the content is pruned, missing or damaged.
     pub async fn stage_again(&self, file: &FileRecord) -> Result<StagedBlob, StoreError> {
         let mut blob = self.receive(file.size_bytes).await?;
-        let is_shared = file.size_bytes >= MIN_SHARED_BYTES && self.are_hosts_upgraded().await?;
-        if let Some(manifest) = self.manifest(file).await?.filter(|_| is_shared) {
+        if file.size_bytes >= MIN_SHARED_BYTES
+            && let Some(manifest) = self.manifest(file).await?
+        {
             blob.repeat(&self.open_blob(file).await?, &Arc::new(manifest), 0..file.size_bytes).await?;
             return Ok(blob.finish_with(true).await?);
         }
@@ -85,12 +83,6 @@ impl Store {
             blob.write(block).await?;
         }
         Ok(blob.finish().await?)
-    }
-
-    /// Returns whether no host of release 0.2.0 is running, which knows neither layered blobs nor confidential names.
-    pub async fn are_hosts_upgraded(&self) -> Result<bool, StoreError> {
-        let Some(host) = &self.inner.host else { return Ok(true) };
-        Ok(host.objects.are_hosts_upgraded().await?)
     }
 }
 

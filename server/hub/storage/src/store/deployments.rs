@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use grapevine_control::wire::deploy_status::{LiveRelease, Outcome};
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::{FileId, PeerId, Version};
 
 use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
-use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
 

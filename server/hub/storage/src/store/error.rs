@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use grapevine_base::identity::KeyError;
+use grapevine_blob::error::BlobError;
+use grapevine_sqlite::DbError;
 use shared::ids::{PeerId, Version};
 
-use crate::blobs::error::BlobError;
 use crate::installation::SetupError;
-use crate::sqlite::DbError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {

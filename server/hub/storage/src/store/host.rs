@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::timers::scaled;
+use grapevine_sqlite::DbError;
 use parking_lot::{Mutex, MutexGuard};
 use rusqlite::params;
 use shared::ids::{ContentHash, PeerId, UserId};
@@ -19,7 +20,6 @@ use crate::blobs::cache::Cache;
 use crate::blobs::objects::Objects;
 use crate::installation::Installation;
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::host::deliveries::Deliveries;
 
 /// Seconds without a heartbeat after which a host counts as lost.
@@ -75,7 +75,7 @@ impl Host {
             let renew = "UPDATE hosts SET seen_at = DEFAULT WHERE run = ?1 AND seen_in = database_incarnation()";
             if sql.execute(renew, params![run])? == 0 {
                 objects.discard_spare_keys();
-                // A host writes 2 if it reads layered blobs, and 3 if it also obeys standing orders, which need no migration.
+                // Beside a host with a lower number, one of Grapevine 0.7.0 refuses sets, restarts and drains.
                 let upsert = "INSERT INTO hosts (run, schema_version) VALUES (?1, 3)
                               ON CONFLICT (run) DO UPDATE SET seen_at = DEFAULT, seen_in = DEFAULT";
                 sql.submit(upsert, params![run])?;

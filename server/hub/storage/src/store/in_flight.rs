@@ -13,6 +13,9 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
 use grapevine_base::error_chain::explain;
+use grapevine_blob::listing::entries;
+use grapevine_sqlite::wal_check::commit_number;
+use grapevine_sqlite::{DbError, TransactionObserver};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 use shared::ids::ContentHash;
@@ -20,9 +23,7 @@ use shared::wire::condition::Condition;
 use tracing::{debug, warn};
 
 use crate::blobs::deletion_lock::DeletionLock;
-use crate::blobs::{BlobStore, TEMP_DIR, entries};
-use crate::sqlite::wal_check::commit_number;
-use crate::sqlite::{DbError, TransactionObserver};
+use crate::blobs::{BlobStore, TEMP_DIR};
 use crate::store::error::StoreError;
 use crate::store::{StoreInner, metadata};
 

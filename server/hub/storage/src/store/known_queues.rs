@@ -1,9 +1,9 @@
 //! Records the broker queues this server has used, because an abandoned queue may still hold messages.
 
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
 

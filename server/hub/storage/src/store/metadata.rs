@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::unicode::fold;
+use grapevine_sqlite::DbError;
 use rusqlite::{Connection, params};
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
@@ -11,7 +12,6 @@ use shared::wire::update::FileUpdate;
 
 use crate::blobs::writer::UNCOMPUTED_SHA256;
 use crate::sql::{Row, Sql, json_list, to_column};
-use crate::sqlite::DbError;
 
 /// One version of a file in the catalogue. Times are Unix milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]

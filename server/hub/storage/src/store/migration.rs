@@ -14,7 +14,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::hint::Hint;
 use grapevine_base::identity::{IDENTITY_FILE, Key, KeyError};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, directory};
+use grapevine_sqlite::DbError;
+use grapevine_sqlite::connections::{is_empty, open_read_only, quick_check};
 use parking_lot::Mutex;
 use rusqlite::{Connection, params};
 use shared::content::sharing::MIN_SHARED_BYTES;
@@ -23,14 +27,11 @@ use shared::wire::accounts::Accounts;
 use shared::wire::layout::Extent;
 
 use crate::accounts::{self, AccountsError, in_database};
-use crate::blobs::error::BlobError;
-use crate::blobs::manifests;
+use crate::blobs::error::unavailable;
 use crate::blobs::objects::Objects;
 use crate::database::documents;
 use crate::installation::{Contents, Installation, MIGRATING, SetupError, link, set_meta};
 use crate::sql::{Sql, encoding_error, to_column};
-use crate::sqlite::DbError;
-use crate::sqlite::connections::{is_empty, open_read_only, quick_check};
 use crate::store::error::StoreError;
 use crate::store::startup::CATALOGUE_FILE;
 use crate::store::{inherited, metadata, schema};
@@ -233,19 +234,22 @@ async fn copy_blob(
     content: ContentHash,
     base: Option<ContentHash>,
 ) -> Result<bool, BlobError> {
-    if objects.locate(content).await?.is_some() {
+    if objects.locate(content).await.map_err(unavailable)?.is_some() {
         return Ok(false);
     }
     let dir = dir.join("contents");
     let open = move || Ok::<_, BlobError>((manifests::chunk_blob(&dir, content)?, directory::open(&dir, content)?));
-    let ((manifest, scanned), blob) = blocking(open).await??;
+    let ((manifest, scanned), blob) = blocking(open).await.map_err(unavailable)??;
     let size_bytes = manifest.size_bytes();
     let (key, layers) = objects.upload(blob.clone(), (content, &scanned.bytes), base).await?;
     let key = Arc::new(key);
     let expected = match &layers {
         Some(layers) => {
             let own = layers.own_extents();
-            blocking(move || hash_of_pack(&blob, &own)).await?.map_err(BlobError::io("read a blob"))?
+            blocking(move || hash_of_pack(&blob, &own))
+                .await
+                .map_err(unavailable)?
+                .map_err(BlobError::io("read a blob"))?
         }
         None => content.0.into(),
     };
@@ -260,7 +264,7 @@ async fn copy_blob(
                 layers.iter().try_for_each(|layers| layers.record(sql, &attached, content))?;
                 attached.attach(sql, content, (size_bytes, &scanned.bytes), None)
             };
-            installation.db.write(attach).await?;
+            installation.db.write(attach).await.map_err(unavailable)?;
             key.confirm();
             return Ok(true);
         }

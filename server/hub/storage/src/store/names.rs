@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
+use grapevine_sqlite::DbError;
 use shared::gossip::config::VERSION_STEP;
 use shared::ids::{ContentHash, FileId, UserId};
 use shared::wire::update::FileUpdate;
 use tracing::warn;
 
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;

@@ -6,12 +6,12 @@ use std::ops::RangeInclusive;
 use grapevine_base::clock;
 use grapevine_control::wire::releases::{AbortedOut, Note};
 use grapevine_control::wire::rollout::{Rollout, State};
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, Version};
 
 use crate::sql::{Sql, encoding_error, to_column};
-use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
 

@@ -1,26 +1,20 @@
-//! Stores restarts, drains and ties. They are in `meta`, where older releases ignore them.
+//! Stores restarts, drains and ties. They are rows of `meta`.
 
 use grapevine_control::wire::order::{StandingOrder, StandingOrders};
 use grapevine_control::wire::set::{Tie, tie};
 use grapevine_control::wire::turn::Hold;
 use grapevine_control::wire::urgency::URGENCY_MS;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::{FileId, PeerId};
 
 use crate::sql::{Sql, encoding_error};
-use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::error::StoreError;
 
 impl Store {
     pub async fn standing_orders(&self) -> Result<StandingOrders, StoreError> {
         Ok(self.db.read(load_all).await?)
-    }
-
-    /// Returns whether a host up to Grapevine 0.5.0 shares the database. It would split a set, and free a drained machine's slot.
-    pub async fn has_host_without_orders(&self) -> Result<bool, StoreError> {
-        let select = "SELECT EXISTS (SELECT FROM hosts WHERE schema_version < 3)";
-        Ok(self.shared_db().is_some() && self.db.read(move |sql| sql.scalar(select, &[])).await?)
     }
 
     /// Raises a service's restart counter above its stored value and above `known`, which machines have.
@@ -39,7 +33,6 @@ impl Store {
     pub async fn hurry_restart(&self, service: String) -> Result<(), StoreError> {
         let write = move |sql: &dyn Sql| {
             let counter = load_all(sql)?.restarts.get(&service).copied().unwrap_or(0);
-            // Grapevine 0.6.0 fails on an order that it does not know, so this one has another prefix.
             let key = format!("urgent:restart:{service}");
             save(sql, &key, &StandingOrder::UrgentRestart(service.clone(), counter, sql.now_ms()? + URGENCY_MS))
         };

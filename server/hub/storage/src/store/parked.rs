@@ -3,11 +3,11 @@
 //! It is stored as the candidate of the file's candidate, and so has the file's readers and is found by every clean-up.
 
 use grapevine_control::wire::trial::{CANDIDATE_PREFIX, candidate_id};
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::{ContentHash, FileId};
 
 use crate::sql::{Sql, to_column};
-use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};

@@ -9,13 +9,13 @@ use grapevine_base::identity::{Key, peer_id_of, verify_bound};
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::PolicyRecord;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId};
 use tracing::warn;
 
 use crate::sql::{Sql, encoding_error};
-use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
@@ -149,7 +149,7 @@ pub(super) fn remove(sql: &dyn Sql, file: &FileId) -> Result<(), DbError> {
     sql.submit("DELETE FROM meta WHERE key = ?1", params![key(file)])
 }
 
-/// The record is in `meta`, where it outlives a cleared policy and older releases ignore it.
+/// The record is in `meta`, where it outlives a cleared policy.
 fn key(file: &FileId) -> String {
     format!("policy:{file}")
 }

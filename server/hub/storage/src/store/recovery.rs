@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_blob::damage::BlobFault;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::directory;
@@ -11,9 +13,7 @@ use shared::wire::update::FileUpdate;
 use tracing::info;
 use uuid::Uuid;
 
-use crate::blobs::damage::BlobFault;
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, FileState};
 use crate::store::{Store, StoreInner, outbox};

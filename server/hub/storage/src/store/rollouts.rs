@@ -9,11 +9,11 @@ use grapevine_control::wire::notification::Notification;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
 use grapevine_control::wire::set::Tie;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::FileId;
 
 use crate::sql::{Sql, encoding_error, to_column};
-use crate::sqlite::DbError;
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};

@@ -12,10 +12,10 @@
 
 use std::path::Path;
 
+use grapevine_sqlite::DbError;
 use rusqlite::Connection;
 use tracing::info;
 
-use crate::sqlite::DbError;
 use crate::store::error::StoreError;
 
 /// The schema version that this build writes, and the newest that it can read.

@@ -7,17 +7,18 @@ use std::time::{Duration, Instant};
 
 use grapevine_base::error_chain::root_cause;
 use grapevine_base::identity::Key;
+use grapevine_base::paths::free_name;
 use grapevine_base::paths::with_suffix;
+use grapevine_blob::error::BlobError;
+use grapevine_sqlite::connections::{has_wal, is_empty, quick_check, wal_path};
+use grapevine_sqlite::{Db, DbError};
 use rusqlite::Connection;
 use shared::hybrid_clock::Stamp;
 use shared::ids::ContentHash;
 use tracing::{info, warn};
 
+use crate::blobs::BlobStore;
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::error::BlobError;
-use crate::blobs::{BlobStore, free_name};
-use crate::sqlite::connections::{has_wal, is_empty, quick_check, wal_path};
-use crate::sqlite::{Db, DbError};
 use crate::store::error::StoreError;
 use crate::store::in_flight::{self, InFlight};
 use crate::store::{inherited, metadata, schema};

@@ -10,7 +10,6 @@ use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::readers::{Readers, ReadersError};
 use shared::ids::Version;
-use shared::wire::queue::ChangeKind;
 
 use crate::backend::Backend;
 use crate::names::name;

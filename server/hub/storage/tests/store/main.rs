@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use grapevine_storage::blobs::error::BlobError;
+use grapevine_blob::error::BlobError;
 use grapevine_storage::blobs::reader::BlobReader;
 use grapevine_storage::blobs::writer::StagedBlob;
 use grapevine_storage::store::commit::{CommitError, Outcome, Request, Target};

@@ -95,7 +95,6 @@ pub(crate) async fn status_queries_see_every_owner(backend: &impl Backend) {
     assert_eq!(store.latest_versions(&both).await.unwrap(), both.clone().map(|file| (file, Version(1))).into());
     assert_eq!(store.changes_after(None, 9).await.unwrap().len(), 2);
     store.outbox_sent(vec![pending(&store).await[0].message_id]).await.unwrap();
-    assert_eq!(store.handed_over(9).await.unwrap(), [(own.id, Version(1))]);
     assert_eq!(store.outbox_files().await.unwrap(), [other.id].into());
     assert!(store.oldest_pending_ms().await.unwrap().is_some());
     assert_eq!((store.signed_under().await.unwrap(), store.republish_under([0xab; 32]).await.unwrap()), (None, 2));

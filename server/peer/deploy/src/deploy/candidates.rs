@@ -1,18 +1,18 @@
 //! Selects the version to deploy for each name: the latest version of the oldest file that has the name.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::participant::{Orders, Pacing, Participant};
+use grapevine_control::rollout::participant::{Orders, Participant};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{self, Offer, RolloutEnd};
 use grapevine_control::wire::turn::{PolicyRecord, TurnOrder};
 use shared::gossip::trust::{Publisher, Trust};
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::signed::{Signature, SignedUpdate};
-use shared::wire::status::{MAX_ITEMS, NameKey, Revision};
+use shared::wire::status::{NameKey, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
@@ -31,8 +31,6 @@ pub(super) struct Candidates {
     confidential: HashMap<FileId, bool>,
     /// The orders about the whole machine: its hold, its drain and the restart counters.
     common: Orders,
-    /// The known servers. Beyond `MAX_ITEMS`, those with the oldest Grapevine are dropped.
-    servers: BTreeSet<(Pacing, PeerId)>,
 }
 
 #[derive(Debug, Default)]
@@ -300,22 +298,6 @@ impl Candidates {
         true
     }
 
-    pub(super) fn note_server(&mut self, server: PeerId, pacing: Pacing) {
-        let before = self.pacing();
-        self.servers.retain(|(_, known)| *known != server);
-        self.servers.insert((pacing, server));
-        if self.servers.len() > MAX_ITEMS {
-            self.servers.pop_first();
-        }
-        if before != self.pacing() {
-            self.names.values().for_each(Named::wake);
-        }
-    }
-
-    fn pacing(&self) -> Pacing {
-        self.servers.last().map(|(pacing, _)| *pacing).unwrap_or_default()
-    }
-
     pub(super) fn tell_all(&mut self, change: impl FnOnce(&mut Orders)) {
         change(&mut self.common);
         self.names.values().for_each(Named::wake);
@@ -382,7 +364,6 @@ impl Candidates {
                 drain: self.common.drain,
                 restarts: Arc::clone(&self.common.restarts),
                 urgent: Arc::clone(&self.common.urgent),
-                pacing: self.pacing(),
                 ..named.orders.clone()
             },
             is_unsettled: named.is_unsettled,

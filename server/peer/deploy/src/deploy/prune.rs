@@ -7,8 +7,8 @@ use std::os::unix::fs::DirEntryExt as _;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::paths::free_name;
 use grapevine_control::wire::deploy_state::State;
-use grapevine_storage::blobs::free_name;
 use grapevine_tree::remove::{remove_tree, remove_tree_with};
 use grapevine_tree::unpack::additions::set_aside;
 use grapevine_tree::unpack::inventory::Inventory;

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use grapevine_storage::blobs::free_name;
+use grapevine_base::paths::free_name;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::links::{self, Damage, Harm, Repaired, Sharer, location};
 use shared::content::tree_index::TreeIndex;

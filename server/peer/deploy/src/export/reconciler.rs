@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use grapevine_storage::sqlite::{Db, DbError};
+use grapevine_sqlite::{Db, DbError};
 use rusqlite::Connection;
 use shared::gossip::trust::Publisher;
 use shared::ids::FileId;

@@ -9,9 +9,9 @@ use std::collections::hash_map::{Entry, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use grapevine_storage::sqlite::connections::quick_check;
-use grapevine_storage::sqlite::quarantine::{is_usable, quarantine};
-use grapevine_storage::sqlite::{Db, DbError};
+use grapevine_sqlite::connections::quick_check;
+use grapevine_sqlite::quarantine::{is_usable, quarantine};
+use grapevine_sqlite::{Db, DbError};
 use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
 use shared::gossip::trust::Publisher;
 use shared::ids::{FileId, Version};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
-use grapevine_storage::sqlite::Db;
+use grapevine_sqlite::Db;
 use shared::ids::FileId;
 use shared::rng::Rng;
 use shared::wire::update::FileUpdate;

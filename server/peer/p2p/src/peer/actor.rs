@@ -12,7 +12,6 @@ use std::time::Duration;
 use grapevine_base::clock;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
-use grapevine_fleet::Fleet;
 use grapevine_net::connection::Connection;
 use grapevine_net::connection::codec::Codec;
 use grapevine_net::dial::{HostPort, wildcard_to_loopback};
@@ -35,6 +34,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::{error, warn};
 
+use crate::host::HostRoster;
 pub use crate::peer::actor::commands::Command;
 use crate::peer::confidential::{self, Confidential};
 use crate::peer::conn::{Conn, ConnContext, ConnEvent};
@@ -121,29 +121,15 @@ enum Next {
 }
 
 impl Actor {
-    /// Creates the actor without starting it.
-    ///
-    /// # Errors
-    /// Fails if the listener's address, credentials or system randomness are unavailable.
-    pub fn new(
-        listener: TcpListener,
-        config: PeerConfig,
-        persisted: PersistedState,
-        observers: Observers,
-        tasks: Tasks,
-    ) -> Result<Self, PeerError> {
-        Self::with_fleet(listener, config, persisted, Vec::new(), observers, tasks, None)
-    }
-
     /// Creates an actor that restores `signatures` and passes inbound status connections to `fleet`.
-    pub(super) fn with_fleet(
+    pub(super) fn new(
         listener: TcpListener,
         config: PeerConfig,
         persisted: PersistedState,
         signatures: Vec<SignedUpdate>,
         observers: Observers,
         tasks: Tasks,
-        fleet: Option<Fleet>,
+        fleet: Option<Arc<dyn HostRoster>>,
     ) -> Result<Self, PeerError> {
         let bound = listener.local_addr().map_err(PeerError::Listen)?;
         let listen = config.advertise.unwrap_or(bound);
@@ -166,7 +152,7 @@ impl Actor {
         let gossip = Config { cluster: config.cluster.name().clone(), ..config.gossip.clone() };
         let original = gossip.original && !me.uses_tls();
         let node = Node::new(identity, gossip, persisted.catalogue, getrandom::u64()?, Instant::START);
-        let host = fleet.as_ref().map(Fleet::server);
+        let host = fleet.as_ref().map(|fleet| fleet.server());
         let node = if me.uses_tls() { node.with_signatures(signatures) } else { node.with_affiliation(host) };
         let node = if config.transfer.is_some() { node.with_prompt_record() } else { node };
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);

@@ -14,7 +14,6 @@ use grapevine_base::private_file;
 use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::Follow;
 use grapevine_net::pki::Cluster;
-use grapevine_storage::store::Store;
 use shared::gossip::catalogue::Catalogue;
 use shared::ids::{FileId, PeerId};
 use shared::wire::labels::Labels;
@@ -24,6 +23,7 @@ use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
+use crate::host::HostStore;
 use crate::peer::PeerConfig;
 use crate::peer::observer::{Observer as _, Observers, PeerEndpoint, Restriction};
 use crate::transfer::Transfer;
@@ -139,7 +139,7 @@ impl Confidential {
         me: PeerId,
         cluster: &Cluster,
         transfer: &Transfer,
-        store: Option<Store>,
+        store: Option<Arc<dyn HostStore>>,
         tasks: &Tasks,
     ) {
         self.transfer = Some(transfer.clone());

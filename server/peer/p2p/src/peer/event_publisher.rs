@@ -1,28 +1,23 @@
 //! Publishes the events and health conditions of local peers to the event hub.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use grapevine_base::events::Hub;
-use grapevine_storage::store::Store;
 use parking_lot::Mutex;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::event_mapping::{self, EventMapper};
 use shared::gossip::io::NodeEvent;
-use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::wire::condition::Condition;
 use shared::wire::event::{Event, PeerState};
 use shared::wire::file_view::FileView;
 use shared::wire::overview::RestoredFiles;
-use shared::wire::seal::{Opening, Seal};
-use shared::wire::signed::Signature;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 
 use crate::peer::PeerError;
 use crate::peer::conditions::{self, ConditionChange, PeerConditions};
-use crate::peer::observer::{Observer, PeerEndpoint, Restriction};
+use crate::peer::observer::{Observer, PeerEndpoint};
 use crate::transfer::events::ContentEvent;
 
 /// Maximum already stored blobs reported as individual events. Above this, subscribers get a new snapshot.
@@ -44,6 +39,12 @@ struct Inner {
 impl EventPublisher {
     pub fn new(hub: Hub) -> Self {
         Self { hub, inner: Mutex::default() }
+    }
+
+    /// Announces a server's origin peer, whose catalogue is that of the server.
+    pub fn origin_started(&self, at: PeerEndpoint) {
+        let mut inner = self.inner.lock();
+        self.hub.emit(inner.mapper.origin_started(at.peer, at.addr));
     }
 
     fn update_conditions(&self, at: PeerEndpoint, change: ConditionChange) {
@@ -133,55 +134,5 @@ impl Observer for EventPublisher {
             // The roster raises `SourceUnreachable` for local and remote peers together.
             _ => return,
         });
-    }
-}
-
-/// Observer for the origin peer. Publishes link events only, since its catalogue is the server's. Reports received
-/// updates and corrupt blobs to the store.
-#[derive(Debug)]
-pub struct OriginEventPublisher(pub Arc<EventPublisher>, pub Store);
-
-impl Observer for OriginEventPublisher {
-    fn started(&self, at: PeerEndpoint, _catalogue: &Catalogue) {
-        let mut inner = self.0.inner.lock();
-        self.0.hub.emit(inner.mapper.origin_started(at.peer, at.addr));
-    }
-
-    fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
-        match event {
-            NodeEvent::Applied { update, .. } => self.1.heard(update),
-            NodeEvent::Received { .. } => {}
-            event => self.0.observe(at, event),
-        }
-    }
-
-    fn stopped(&self, at: PeerEndpoint, state: PeerState, counters: &Stats) {
-        self.0.stopped(at, state, counters);
-    }
-
-    fn state_was_damaged(&self, quarantined: &Path, cause: &PeerError) {
-        self.0.state_was_damaged(quarantined, cause);
-    }
-
-    fn trust_changed(&self, _verifier: &Arc<dyn Verifier>) {
-        self.1.note_signatures_required();
-    }
-
-    fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {
-        if let Some(seal) = restriction.map(|it| it.seal.clone()).or_else(|| Seal::of_deletion(update)) {
-            self.1.heard_seal(update, &seal, None);
-        }
-    }
-
-    fn opened(&self, update: &Arc<FileUpdate>, (seal, opening): (&Seal, Opening), _signature: Option<&Signature>) {
-        self.1.heard_seal(update, seal, Some(opening));
-    }
-
-    fn content(&self, _at: PeerEndpoint, event: &ContentEvent) {
-        if let ContentEvent::Damaged { updates, read } = event {
-            for update in updates {
-                self.1.report_damage(update, *read);
-            }
-        }
     }
 }

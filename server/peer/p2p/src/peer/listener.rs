@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
-use grapevine_fleet::Fleet;
 use grapevine_net::connection::codec::{Codec, Decoded};
 use grapevine_net::connection::{Arrival, Connection, HELLO_TIMEOUT, TLS_HANDSHAKE_BYTE};
 use grapevine_net::dial::network;
@@ -34,6 +33,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::{debug, info, warn};
 
+use crate::host::HostRoster;
 use crate::peer::conn::{ConnContext, ConnEvent};
 use crate::transfer::{self, Transfer};
 
@@ -80,7 +80,7 @@ pub struct PeerAcceptor {
     /// Whether all handshake slots are taken.
     saturated: watch::Sender<bool>,
     history: Arc<HandshakeHistory>,
-    fleet: Option<Fleet>,
+    fleet: Option<Arc<dyn HostRoster>>,
 }
 
 /// Recent handshake outcomes per remote address.
@@ -161,7 +161,7 @@ impl Default for PeerAcceptor {
 
 impl PeerAcceptor {
     /// Creates an acceptor that passes status connections to `fleet`.
-    pub(super) fn new(fleet: Option<Fleet>) -> Self {
+    pub(super) fn new(fleet: Option<Arc<dyn HostRoster>>) -> Self {
         Self { fleet, ..Self::default() }
     }
 
@@ -208,7 +208,7 @@ struct DetectionContext {
     /// Receives blob transfer connections.
     transfer: Option<Transfer>,
     /// Receives status connections.
-    fleet: Option<Fleet>,
+    fleet: Option<Arc<dyn HostRoster>>,
     events: mpsc::Sender<ConnEvent>,
     saturated: watch::Receiver<bool>,
     history: Arc<HandshakeHistory>,

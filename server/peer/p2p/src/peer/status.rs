@@ -11,14 +11,15 @@ use std::sync::Arc;
 
 use grapevine_base::shutdown::Tasks;
 use grapevine_deploy::results;
-use grapevine_fleet::Fleet;
 use grapevine_net::dial::HostPort;
 use grapevine_net::pki::credentials::Credentials;
 use tokio::task::JoinHandle;
 
 use crate::fault_injection::InjectedFaults;
+use crate::host::HostRoster;
 use crate::peer::downloads::Downloads;
 use crate::peer::status::sender::Sender;
+pub use crate::peer::status::servers::dial_server;
 use crate::peer::status::tracker::Tracker;
 
 /// A peer's part in status reporting. By default it neither sends nor accepts reports.
@@ -35,7 +36,7 @@ pub struct StatusConfig {
     /// Whether servers should forget the machine some time after it stops.
     pub is_ephemeral: bool,
     /// The roster of the server in this process. The peer passes inbound status connections to it.
-    pub fleet: Option<Fleet>,
+    pub fleet: Option<Arc<dyn HostRoster>>,
 }
 
 /// Starts reporting. The task ends after the peer has left and sent its goodbyes, or when `tasks` is cancelled.
@@ -51,7 +52,7 @@ pub(crate) fn start(
     let token = tasks.token().clone();
     // Connect before returning, so that a started peer is always in its server's roster.
     let local = config.fleet.as_ref().map(|fleet| sender.clone().report_locally(fleet.clone()));
-    let remote = servers::report(sender, config.servers, config.fleet.as_ref().map(Fleet::server));
+    let remote = servers::report(sender, config.servers, config.fleet.as_ref().map(|fleet| fleet.server()));
     let both = futures_util::future::join(futures_util::future::OptionFuture::from(local), remote);
     tasks.spawn(async move {
         token.run_until_cancelled(Box::pin(both)).await;

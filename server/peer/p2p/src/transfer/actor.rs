@@ -417,7 +417,6 @@ impl Actor {
             | ContentMessage::Receipt { .. }
             | ContentMessage::Cancel { .. }
             | ContentMessage::Chunks { .. }
-            | ContentMessage::Leaves { .. }
             | ContentMessage::Unknown { .. } => {}
         }
     }

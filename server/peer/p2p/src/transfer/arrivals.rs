@@ -4,14 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
-use grapevine_fleet::uploads::Arriving;
-use grapevine_storage::blobs::reader::Arrival;
+use grapevine_blob::arrival::Arrival;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::content::Run;
 use tokio::sync::{mpsc, watch};
 
+use crate::host::Uploads;
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::local_blob::LocalBlob;
 use crate::transfer::mailbox::Mailbox;
@@ -21,7 +21,7 @@ use crate::transfer::session::Event;
 const MAX_BATCH_CHUNKS: u32 = 64;
 
 /// Posts each change of a server's own uploads.
-pub(super) async fn forward_uploads(server: PeerId, mut uploads: watch::Receiver<Arriving>, mailbox: Arc<Mailbox>) {
+pub(super) async fn forward_uploads(server: PeerId, mut uploads: watch::Receiver<Uploads>, mailbox: Arc<Mailbox>) {
     uploads.mark_changed();
     while uploads.changed().await.is_ok() {
         let current = uploads.borrow_and_update().clone();

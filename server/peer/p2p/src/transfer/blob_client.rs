@@ -220,7 +220,7 @@ impl BlobClient {
     }
 
     /// Like [`Self::read`], for only the `wanted` chunks.
-    pub(crate) fn read_chunks(
+    pub fn read_chunks(
         self,
         manifest: Manifest,
         wanted: BitSet,

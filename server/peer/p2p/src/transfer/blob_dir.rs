@@ -18,12 +18,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use grapevine_base::paths::free_name;
+use grapevine_blob::damage::Inode;
 use grapevine_blob::directory::{self, PARTIAL_DIR, remove};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::listing::{Inspected, hashes_in, inspect};
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, placed, sharing};
 use grapevine_deploy::deploy::destination::Destination;
-use grapevine_storage::blobs::damage::Inode;
-use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::{Inspected, free_name, hashes_in, inspect, manifests};
 use grapevine_tree::bulk_sync;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;

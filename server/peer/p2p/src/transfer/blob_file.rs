@@ -7,8 +7,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use grapevine_blob::damage::Inode;
 use grapevine_blob::{Blob, digest, directory, sharing};
-use grapevine_storage::blobs::damage::Inode;
 use grapevine_tree::direct;
 use parking_lot::{Mutex, RwLock};
 use shared::content::bitset::BitSet;

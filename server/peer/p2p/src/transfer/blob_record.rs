@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_blob::damage::Inode;
 use grapevine_control::wire::prefetch::Upload;
-use grapevine_storage::blobs::damage::Inode;
 use shared::content::io::NoSourceReason;
 use shared::ids::{FileId, ManifestHash, PeerId};
 use shared::wire::update::FileUpdate;

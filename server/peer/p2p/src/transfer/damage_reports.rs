@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use grapevine_storage::blobs::damage::Inode;
-use grapevine_storage::blobs::inspect;
+use grapevine_blob::damage::Inode;
+use grapevine_blob::listing::inspect;
 use parking_lot::Mutex;
 use shared::ids::ContentHash;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_blob::damage::Inode;
 use grapevine_deploy::deploy::destination::Destination;
-use grapevine_storage::blobs::damage::Inode;
 use shared::content::io::SourceFault;
 use shared::ids::{ManifestHash, PeerId};
 use shared::wire::update::FileUpdate;

@@ -13,7 +13,7 @@ use shared::wire::content::{ContentMessage, Held, MAX_INTERESTS};
 /// Matches the fetcher's timeout for requests.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Applies while the remote peer may be downloading, because it must first read the chunks sent before the `Interest`.
-/// Enough for the 1 MiB request window of release 0.1.0 at 9 KiB/s.
+/// Enough for 1 MiB of requests at 9 KiB/s.
 const UPLOAD_RESPONSE_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(Debug, Default)]

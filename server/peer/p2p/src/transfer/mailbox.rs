@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::arrival::Arrival;
 use grapevine_control::wire::prefetch::Upload;
 use grapevine_net::connection::bulk::Detached;
-use grapevine_storage::blobs::reader::Arrival;
 use parking_lot::Mutex;
 use shared::ids::{FileId, PeerId};
 use shared::wire::advert::Advert;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, directory};
-use grapevine_storage::blobs::manifests;
 use parking_lot::Mutex;
 use shared::content::manifest::Manifest;
 use shared::content::moved::Moved;

@@ -89,7 +89,7 @@ impl Reader {
             }
             ContentMessage::Goodbye { reason } => Err(LinkError::Goodbye(reason)),
             ContentMessage::Hello(_) => Err(LinkError::NoHello),
-            ContentMessage::Receipt { .. } | ContentMessage::Leaves { .. } => Err(LinkError::Unsolicited),
+            ContentMessage::Receipt { .. } => Err(LinkError::Unsolicited),
             ContentMessage::Refused { request, .. } | ContentMessage::AlreadySent { request, .. } => {
                 self.sent_requests.abandon(RequestId(request));
                 self.emit(Event::Message { source: self.source, message }).await

@@ -120,7 +120,7 @@ impl Responder {
                 return Ok((0, Response::AlreadySent(request, sent)));
             }
             // Queued descriptions of old data also count towards the limit, which for them is never the large window.
-            let near_bytes: usize = near.iter().map(|near| near.sums.0.len()).sum();
+            let near_bytes: usize = near.iter().map(|near| near.base.0.len()).sum();
             let bytes = blob.len_bytes(chunks) + near_bytes as u64 * (self.window() / MAX_OPEN_BYTES);
             Ok((bytes, Response::Chunks(request, blob, chunks, near)))
         })

@@ -1,6 +1,6 @@
 //! Finds bit rot by periodically reading every blob of this process at a limited rate, in the order of their hashes.
 //!
-//! The scrub only reports. Each peer downloads its corrupt chunks again, and [`crate::repair`] repairs the store.
+//! The scrub only reports. Each peer downloads its corrupt chunks again, and a server repairs its store.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -13,14 +13,14 @@ use grapevine_base::clock::now_ms;
 use grapevine_base::error_chain::explain;
 use grapevine_base::hint::Hint;
 use grapevine_base::throttle::Throttle;
-use grapevine_storage::blobs::damage::Inode;
-use grapevine_storage::blobs::hashes_in;
-use grapevine_storage::store::Store;
+use grapevine_blob::damage::Inode;
+use grapevine_blob::listing::hashes_in;
 use shared::ids::ContentHash;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::host::HostStore;
 use crate::transfer::damage_reports::{DamageReports, MAX_REPORTS};
 use crate::transfer::scrub::checkpoint::Checkpoint;
 use crate::transfer::scrub::copies::{Copies, STEP_BYTES};
@@ -48,7 +48,7 @@ pub struct ScrubConfig {
 }
 
 /// Scrubs the directories registered in `blobs` until `token` is cancelled.
-pub async fn run(config: ScrubConfig, blobs: SharedBlobs, store: Option<Store>, token: CancellationToken) {
+pub async fn run(config: ScrubConfig, blobs: SharedBlobs, store: Option<Arc<dyn HostStore>>, token: CancellationToken) {
     let interval = config.interval.max(MIN_INTERVAL);
     if config.bytes_per_second == 0 || token.run_until_cancelled(sleep(START_DELAY.min(interval))).await.is_none() {
         return;
@@ -72,7 +72,7 @@ struct Scrubber {
     saved_at: Instant,
     throttle: Throttle,
     damage: Arc<DamageReports>,
-    store: Option<Store>,
+    store: Option<Arc<dyn HostStore>>,
 }
 
 impl Scrubber {
@@ -147,7 +147,7 @@ impl Scrubber {
         if let Some(store) = &self.store
             && let Err(error) = store.report_corrupt(content, inode).await
         {
-            warn!(error = explain(&error), %content, "failed to record a corrupt blob; run {}", Hint::local("fsck"));
+            warn!(error = explain(&*error), %content, "failed to record a corrupt blob; run {}", Hint::local("fsck"));
         }
     }
 

@@ -145,7 +145,7 @@ impl Link {
         }
     }
 
-    /// Sends this peer's features, once. The accepting side waits for the other's, so older clients never see them.
+    /// Sends this peer's features, once. The accepting side waits for the other's, so a client that only queries a blob never sees them.
     pub(super) fn announce_features(&mut self) {
         if let Some(features) = self.features.take() {
             self.send(features);
@@ -164,7 +164,7 @@ impl Link {
         let offer = |chunk| {
             let (base, _) = blob.base(chunk)?;
             let base = if self.remote_features & SENDS_MOVED_RANGES == 0 { base.without_moves() } else { base };
-            Some(Near { chunk, sums: Blob(base.encode()) })
+            Some(Near { chunk, base: Blob(base.encode()) })
         };
         let limit = if self.remote_features & SENDS_PATCHES == 0 { 0 } else { MAX_NEAR };
         let near: Vec<_> = (chunks.first..chunks.end()).take(limit).filter_map(offer).collect();

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use grapevine_blob::{Blob, directory};
-use grapevine_storage::store::Store;
 use parking_lot::Mutex;
 use shared::ids::{ContentHash, ManifestHash};
 
+use crate::host::HostStore;
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::damage_reports::DamageReports;
 use crate::transfer::patches::Patches;
@@ -31,9 +31,9 @@ pub struct SharedBlobs {
     pub(super) patches: Arc<Patches>,
     zoning: Arc<Zoning>,
     /// For an origin peer whose directory is only a cache, the store that fills it.
-    pub(super) cache: Option<Store>,
+    pub(super) cache: Option<Arc<dyn HostStore>>,
     /// For an origin peer, the store whose blobs it serves.
-    pub(crate) store: Option<Store>,
+    pub(crate) store: Option<Arc<dyn HostStore>>,
 }
 
 #[derive(Debug, Default)]
@@ -45,13 +45,15 @@ struct Inner {
 
 impl SharedBlobs {
     /// Returns a registry that shares no files with this one, but is covered by the same scrub.
-    pub(crate) fn unlinked(&self) -> Self {
+    #[must_use]
+    pub fn unlinked(&self) -> Self {
         Self { inner: Arc::default(), ..self.clone() }
     }
 
     /// Returns the registry for the origin peer of `store`.
-    pub(crate) fn for_origin(&self, store: &Store) -> Self {
-        Self { cache: store.is_shared().then(|| store.clone()), store: Some(store.clone()), ..self.clone() }
+    #[must_use]
+    pub fn for_origin(&self, store: Arc<dyn HostStore>) -> Self {
+        Self { cache: store.is_cache().then(|| Arc::clone(&store)), store: Some(store), ..self.clone() }
     }
 
     pub fn zoning(&self) -> &Arc<Zoning> {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use grapevine_net::pki::Cluster;
-use grapevine_storage::store::Store;
 use parking_lot::Mutex;
 use shared::backoff::Backoff;
 use shared::ids::{FileId, PeerId};
@@ -18,6 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use crate::host::HostStore;
 use crate::transfer::blob_client::{BlobClient, BlobClientError, ClientIdentity, client_identity};
 
 /// Pause between rounds.
@@ -69,7 +69,7 @@ impl Unsealer {
         self: Arc<Self>,
         me: PeerId,
         cluster: Cluster,
-        store: Option<Store>,
+        store: Option<Arc<dyn HostStore>>,
         opened: mpsc::Sender<Opened>,
     ) {
         let mut rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
@@ -80,7 +80,7 @@ impl Unsealer {
                 self.has_more.notified().await;
                 failures = 0;
             }
-            if let Some(store) = &store {
+            if let Some(store) = store.as_deref() {
                 self.read_store(store, &opened).await;
             }
             if self.wanted.lock().is_empty() {
@@ -102,11 +102,10 @@ impl Unsealer {
         }
     }
 
-    async fn read_store(&self, store: &Store, opened: &mpsc::Sender<Opened>) {
+    async fn read_store(&self, store: &dyn HostStore, opened: &mpsc::Sender<Opened>) {
         let wanted: Vec<_> = self.wanted.lock().values().cloned().collect();
         for record in wanted {
-            // The store reports its outages.
-            if let Ok(Some(opening)) = store.opening(record.0.file.clone()).await {
+            if let Some(opening) = store.opening(record.0.file.clone()).await {
                 self.offer(&record, opening, opened).await;
             }
         }

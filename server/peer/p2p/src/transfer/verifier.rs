@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
-use grapevine_storage::blobs::damage::Inode;
+use grapevine_blob::damage::Inode;
 use shared::ids::ContentHash;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

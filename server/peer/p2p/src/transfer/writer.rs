@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use grapevine_base::throttle::Throttle;
 use grapevine_net::connection::bulk::Bulk;
-use shared::content::delta;
 use shared::content::patch::Base;
 use shared::ids::ManifestHash;
 use shared::wire::content::frame::encode;
@@ -177,13 +176,7 @@ impl Writer {
             while let Ok(message) = self.outgoing.try_recv() {
                 self.buffer_message(&message)?;
             }
-            let offered = near.iter().find(|near| near.chunk == first);
-            let base = offered.and_then(|near| Base::decode(&near.sums.0));
-            if let Some(near) = offered.filter(|_| base.is_none()) {
-                self.send_leaves(request, source, near).await?;
-                first += 1;
-                continue;
-            }
+            let base = near.iter().find(|near| near.chunk == first).and_then(|near| Base::decode(&near.base.0));
             let may_compress = self.remote_features.has(ACCEPTS_ZSTD);
             if may_compress && self.send_compressed(request, source, first, base).await? {
                 first += 1;
@@ -213,16 +206,6 @@ impl Writer {
             }
         }
         Ok(())
-    }
-
-    /// Sends only the 4 KiB blocks of a chunk that differ from the previous version, as peers up to Grapevine 0.4.0 ask.
-    async fn send_leaves(&mut self, request: u32, source: &Source<'_>, near: &Near) -> Result<(), LinkError> {
-        let Some(location) = source.blob.manifest.chunk(near.chunk) else { return Ok(()) };
-        let bytes = source.read(location.offset, location.len_bytes)?;
-        let leaves = delta::changed(&bytes, &near.sums.0);
-        let (len_bytes, delta) = (delta::len_bytes(&leaves, location.len_bytes), delta::take(&bytes, &leaves));
-        self.buffer_message(&ContentMessage::Leaves { len_bytes, request, chunk: near.chunk, leaves })?;
-        self.send_bytes(&delta).await
     }
 
     /// Sends a chunk if compression or a patch against `base` makes it much smaller, and returns whether it did.

@@ -78,8 +78,8 @@ fn is_returned(
 
     let report = &seen.report;
     let has_had_time = seen.contact == Contact::Online && now_ms >= slot.since_ms + TRANSIT_MS;
-    // The claims of an older peer have no common serial.
-    let is_current = report.serial >= slot.serial || (!seen.keeps_slots && has_had_time);
+    // A peer that has restarted without any deployment sends no report, and so no serial.
+    let is_current = report.serial >= slot.serial || (!seen.has_own_report && has_had_time);
     if !is_current || slot.is_unread_in(report) || !matches!(seen.contact, Contact::Online | Contact::Stopped) {
         return false;
     }
@@ -101,11 +101,8 @@ fn is_returned(
     match observation.and_then(|it| it.trial.as_ref()).and_then(|(known, it)| progress_in(rollout, *known, it)) {
         None => has_had_time || seen.contact == Contact::Stopped,
         Some(Progress::Preparing | Progress::Ready { .. }) => false,
-        Some(Progress::Trying { .. }) => seen.keeps_slots,
-        Some(Progress::Failed(failure)) => {
-            failure.expired.is_none_or(|expired| expired >= attempt) && (failure.is_reverted || seen.keeps_slots)
-        }
-        Some(Progress::Healthy { .. } | Progress::Ended) => true,
+        Some(Progress::Failed(failure)) => failure.expired.is_none_or(|expired| expired >= attempt),
+        Some(Progress::Trying { .. } | Progress::Healthy { .. } | Progress::Ended) => true,
     }
 }
 
@@ -160,7 +157,7 @@ pub(super) fn new(
         declared: service.declared.clone(),
         group: service.group(),
         names,
-        live: if seen.keeps_slots && !is_removal { live.collect() } else { Vec::new() },
+        live: if seen.has_own_report && !is_removal { live.collect() } else { Vec::new() },
     }
 }
 

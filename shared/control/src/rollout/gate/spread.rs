@@ -118,17 +118,9 @@ impl Witness<'_> {
         }
         let has_version =
             change.cause == Cause::Version && change.settings.is_none() && self.name.live == Some(change.version);
-        if !has_version || self.name.made.is_some() {
-            Proof::None
-        } else if self.seen.keeps_slots {
-            // It has come through a rollout, or before the policy.
-            Proof::Settled
-        } else if self.condition == Condition::Passing && self.service.slot.is_none() {
-            // An older peer cannot soak outside a rollout.
-            Proof::Soaked
-        } else {
-            Proof::None
-        }
+        // It has come through a rollout, or before the policy.
+        let is_settled = has_version && self.name.made.is_none() && self.seen.has_own_report;
+        if is_settled { Proof::Settled } else { Proof::None }
     }
 
     /// Machines can have different paths or owners, or leave different candidates, so those do not matter.
@@ -142,10 +134,10 @@ impl Witness<'_> {
     }
 
     fn has_rejected(&self, change: Change) -> bool {
-        // One machine's rejection of a version keeps no other from returning to it. The claim of an older peer does not say
+        // One machine's rejection of a version keeps no other from returning to it. A stored record does not say
         // which change has failed.
         let is_forward = matches!(change.cause, Cause::Version | Cause::Settings);
-        self.name.rejected == Some(change.version) && (is_forward || !self.seen.keeps_slots)
+        self.name.rejected == Some(change.version) && (is_forward || !self.seen.has_own_report)
     }
 
     fn is_broken_by(&self, change: Change) -> bool {
@@ -154,7 +146,7 @@ impl Witness<'_> {
 
     /// A service that asks for a change of the name cannot pass before it gets that turn.
     ///
-    /// Suppose that web-1 has started `web` and web-2 `worker`, from one name. An older peer has only one health for that, which is
+    /// Suppose that web-1 has started `web` and web-2 `worker`, from one name. A report without vitals has only one health for that, which is
     /// unknown until the other service has started too. If both were in doubt, neither would get that turn.
     fn is_in_doubt(&self, change: Change) -> bool {
         let is_asking = |it: &NameReport| it.name == self.name.name && it.wants.is_some();

@@ -93,7 +93,7 @@ impl Fleet {
                 zone: None,
                 contact: Contact::Online,
                 is_held: false,
-                keeps_slots: true,
+                has_own_report: true,
                 definitions: Definitions::Current,
                 report,
             };

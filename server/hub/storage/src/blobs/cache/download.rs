@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_blob::arrival::Arrival;
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, digest, directory, sharing};
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
@@ -17,11 +21,8 @@ use tokio::sync::watch;
 
 use crate::blobs::bucket::Object;
 use crate::blobs::cache::Cache;
-use crate::blobs::damage::{BlobFault, Inode};
-use crate::blobs::error::BlobError;
-use crate::blobs::manifests;
+use crate::blobs::error::unavailable;
 use crate::blobs::objects::Located;
-use crate::blobs::reader::Arrival;
 use crate::blobs::temporary::Temporary;
 
 /// Bytes collected before each write.
@@ -67,7 +68,11 @@ impl Cache {
         let (located, own) = self.open_object(hash).await?;
         let manifest = manifests::parse_valid(&located.manifest, hash).ok_or(BlobError::Bad(BlobFault::Missing))?;
         let manifest = Arc::new(manifest);
-        let relatives = if located.layout.is_layered() { self.objects.relatives(&located).await? } else { Vec::new() };
+        let relatives = if located.layout.is_layered() {
+            self.objects.relatives(&located).await.map_err(unavailable)?
+        } else {
+            Vec::new()
+        };
         let cache = Arc::clone(self);
         let wanted = Arc::clone(&manifest);
         let layout = located.layout.clone();
@@ -97,7 +102,7 @@ impl Cache {
 
     async fn open_object(&self, hash: ContentHash) -> Result<(Located, Object), BlobError> {
         for _ in 0..MAX_ATTEMPTS {
-            let Some(located) = self.objects.locate(hash).await? else { break };
+            let Some(located) = self.objects.locate(hash).await.map_err(unavailable)? else { break };
             if let Some(object) = self.objects.bucket.get(&located.key).await? {
                 return Ok((located, object));
             }

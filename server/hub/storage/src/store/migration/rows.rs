@@ -1,11 +1,11 @@
 //! Copies the catalogue's tables from SQLite to PostgreSQL, and compares the copies.
 
 use grapevine_base::unicode::fold;
+use grapevine_sqlite::DbError;
 use rusqlite::ToSql;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
 use crate::sql::{Row, Sql};
-use crate::sqlite::DbError;
 
 pub(super) struct Table {
     pub(super) name: &'static str,

@@ -3,11 +3,11 @@
 //! Sequence numbers become visible out of order, so a cursor would skip changes. The reader instead keeps the snapshot of
 //! its previous query, and asks for the transactions that were invisible in it.
 
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::wire::installation::LoggedChange;
 
 use crate::sql::{Row, Sql, to_column};
-use crate::sqlite::DbError;
 use crate::store::host::deliveries::MAX_AWAITED;
 
 /// A snapshot in PostgreSQL's text form, and changes in commit order per file.

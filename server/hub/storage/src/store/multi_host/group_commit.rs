@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
 use rusqlite::params;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use crate::sql::Sql;
-use crate::sqlite::DbError;
 use crate::store::Store;
 use crate::store::catalogue::NewObject;
 use crate::store::commit::{CommitError, Content, Outcome, Request, Target};

@@ -5,6 +5,8 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_base::log_throttle::LogThrottle;
 use grapevine_base::timers::scaled;
+use grapevine_blob::damage::BlobFault;
+use grapevine_sqlite::DbError;
 use rusqlite::params;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::condition::Condition;
@@ -15,9 +17,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::blobs::damage::BlobFault;
 use crate::sql::{Sql, json_list};
-use crate::sqlite::DbError;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::commit::idempotency;
 use crate::store::error::StoreError;

@@ -1,4 +1,4 @@
--- Tables that are not part of the versioned schema. Older releases ignore them, so a downgrade remains possible.
+-- Tables that are not part of the versioned schema.
 
 -- The versions that each machine in the roster runs. Their content is never pruned.
 CREATE TABLE IF NOT EXISTS live_versions (

@@ -65,7 +65,6 @@ impl<H: Host> Sequence<H> {
             if !is_alone || member.target.removal != Some(Removal::Replaced) {
                 member.life = Life::Ended;
                 member.state.service = None;
-                member.state.must_undrain = false;
                 // A fleet configuration that adds it again would otherwise fail without an attempt.
                 member.forget_rejections();
             }

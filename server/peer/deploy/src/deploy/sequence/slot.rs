@@ -159,7 +159,7 @@ impl<H: Host> Sequence<H> {
         for Member { state, .. } in
             self.members.iter_mut().filter(|it| names.contains(&it.key) && it.state.trial.is_none())
         {
-            // An older server would never declare it settled.
+            // No server would ever declare it settled.
             if !is_counted {
                 state.made = None;
             } else if has_soaked && let Some(made) = &mut state.made {

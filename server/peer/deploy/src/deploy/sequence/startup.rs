@@ -91,7 +91,7 @@ impl<H: Host> Sequence<H> {
 
     /// Continues where an earlier sequence has stopped.
     fn take_up(&mut self, new: &[Id]) {
-        let is_legacy = self.members.iter().all(|member| member.state.service.is_none());
+        let is_unconverted = self.members.iter().all(|member| member.state.service.is_none());
         let is_one_run = self.is_one_run;
         let mark = self.members.iter().map(|member| member.state.hold).max().unwrap_or_default();
         // A name that is added again remembers a pass from before its removal, which says nothing about a failing service.
@@ -106,7 +106,7 @@ impl<H: Host> Sequence<H> {
             self[id].take_up(is_one_run, &redefined);
             self[id].life = Life::Running;
             self.recall_trial(id);
-            if let Some(stored) = if is_legacy { self.convert(id) } else { self[id].state.service.clone() } {
+            if let Some(stored) = if is_unconverted { self.convert(id) } else { self[id].state.service.clone() } {
                 // The load balancer may have taken the machine back, as after a reboot.
                 let phase = if stored.phase == Phase::Drained { Phase::Draining } else { stored.phase };
                 let must_drain = stored.maintenance.is_active() && phase == Phase::Draining;
@@ -138,7 +138,7 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Derives the service's state from the flags that Grapevine 0.5.0 keeps for each name.
+    /// Derives the service's state from the flags that Grapevine 0.5.0 stored for each name.
     fn convert(&self, id: Id) -> Option<ServiceState> {
         let member = &self[id];
         let State { releases, trial, must_undrain, is_undraining, .. } = &member.state;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use grapevine_storage::sqlite::DbError;
+use grapevine_sqlite::DbError;
 use rusqlite::Connection;
 use tracing::info;
 

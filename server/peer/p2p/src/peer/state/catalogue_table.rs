@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use grapevine_storage::sqlite::DbError;
+use grapevine_sqlite::DbError;
 use rusqlite::{Connection, params};
 use shared::format::{counted, truncated};
 

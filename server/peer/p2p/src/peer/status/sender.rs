@@ -8,12 +8,10 @@ use grapevine_control::wire::deploy_status::Details;
 use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_deploy::results::Summary;
-use grapevine_fleet::Fleet;
-use grapevine_fleet::link::{Link, LinkError};
-use grapevine_fleet::session::{Refusal, Session};
 use grapevine_net::connection::HELLO_TIMEOUT;
 use grapevine_net::dial::wildcard_to_loopback;
 use grapevine_net::pki::credentials::Credentials;
+use grapevine_net::status_link::{Link, LinkError};
 use shared::ids::PeerId;
 use shared::rng::Rng;
 use shared::wire::status::{Digests, HEARTBEAT, Hello, MachineInfo, OFFLINE_AFTER, paginate};
@@ -21,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::fault_injection::InjectedFaults;
+use crate::host::{HostRoster, LocalConnection, LocalSession};
 use crate::peer::downloads::{Downloads, ServerSource};
 use crate::peer::status::disks::DiskMonitor;
 use crate::peer::status::tracker::{Lifecycle, Tracker};
@@ -49,7 +48,7 @@ struct Channel {
 enum Route {
     Remote(Link, Option<ServerSource>),
     /// The server in this process, its pending request to synchronise, and its other requests.
-    Local(Session, Option<Digests>, mpsc::Receiver<ToMachine>),
+    Local(Box<dyn LocalSession>, Option<Digests>, mpsc::Receiver<ToMachine>),
 }
 
 /// The machine as a server knows it.
@@ -70,7 +69,7 @@ impl Channel {
                 if let ToServer::Info(info) = &mut report {
                     info.addr = wildcard_to_loopback(info.addr);
                 }
-                let digests = session.handle(report).map_err(|refusal| LinkError::Refused(refusal.to_string()))?;
+                let digests = session.report(report)?;
                 *request = digests.or(request.take());
                 Ok(())
             }
@@ -115,9 +114,7 @@ impl Channel {
     /// Sends those of `reports` that are new.
     async fn send_trials(&mut self, reports: Vec<ToServer>) -> Result<(), LinkError> {
         let known = std::mem::take(&mut self.sent.trials);
-        // On Join, which comes first, a server of Grapevine 0.3.0 forgets the reports.
-        let is_kept = reports.first() == known.first();
-        for report in reports.iter().filter(|report| !(is_kept && known.contains(report))) {
+        for report in reports.iter().filter(|report| !known.contains(report)) {
             self.send(report.clone()).await?;
         }
         self.sent.trials = reports;
@@ -130,7 +127,7 @@ impl Channel {
             Route::Remote(link, _) => link.receive().await,
             Route::Local(_, digests, requests) => match digests.take() {
                 Some(digests) => Ok(ToMachine::Sync(digests)),
-                None => requests.recv().await.ok_or_else(|| LinkError::Refused(Refusal::Replaced.to_string())),
+                None => requests.recv().await.ok_or(LinkError::Closed),
             },
         }
     }
@@ -171,16 +168,16 @@ impl Channel {
 
 impl Sender {
     /// Joins the roster of this process immediately, and returns a future that reports to it until the peer leaves.
-    pub(super) fn report_locally(mut self, fleet: Fleet) -> impl Future<Output = ()> {
+    pub(super) fn report_locally(mut self, fleet: Arc<dyn HostRoster>) -> impl Future<Output = ()> {
         let server = fleet.server();
         let connect = move |sender: &Self| {
             let mut hello = sender.hello(None);
             hello.info.addr = wildcard_to_loopback(hello.info.addr);
-            Session::in_process(&fleet, hello).ok()
+            fleet.connect(hello)
         };
         let mut connection = connect(&self);
         async move {
-            while let Some((session, digests, requests)) = connection {
+            while let Some(LocalConnection { session, digests, requests }) = connection {
                 let channel = Channel { server, route: Route::Local(session, None, requests), sent: Sent::default() };
                 // After an error, as after standby or an injected pause, the peer reconnects.
                 drop(Box::pin(self.stream(channel, digests)).await);

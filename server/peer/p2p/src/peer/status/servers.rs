@@ -5,14 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
-use grapevine_fleet::link::{Link, LinkError};
+use grapevine_control::wire::status_message::ToMachine;
+use grapevine_net::connection::HELLO_TIMEOUT;
 use grapevine_net::dial::HostPort;
+use grapevine_net::pki::credentials::Credentials;
+use grapevine_net::status_link::{Link, LinkError};
 use shared::backoff::Backoff;
 use shared::ids::PeerId;
 use shared::rng::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, info, warn};
 
@@ -21,7 +24,7 @@ use crate::peer::status::tracker::Lifecycle;
 
 /// Short, so that a restarted server knows its machines within seconds.
 const RECONNECT: Backoff = Backoff { first: Duration::from_millis(250), longest: Duration::from_secs(4) };
-/// For an address that responds but is not a server. Release 0.1.0 logs every attempt.
+/// For an address that responds but is not a server.
 const NOT_A_SERVER: Backoff = Backoff { first: Duration::from_secs(2), longest: Duration::from_mins(1) };
 /// Consecutive failures after which a warning is logged. A quick server restart causes fewer.
 const WARN_AFTER: u32 = 6;
@@ -76,7 +79,7 @@ async fn keep_connected(
             sleep(delay).await;
             let is_needed = |connected: &BTreeSet<PeerId>| server.is_none_or(|server| !connected.contains(&server));
             drop(connected.subscribe().wait_for(is_needed).await);
-            if sender.wait_until_running().await { Some(Link::dial(&addr, &sender.credentials).await) } else { None }
+            if sender.wait_until_running().await { Some(dial_server(&addr, &sender.credentials).await) } else { None }
         };
         let result = match retired.run_until_cancelled(Box::pin(dial)).await.flatten() {
             None => return,
@@ -105,5 +108,15 @@ async fn keep_connected(
         } else {
             debug!("[Status] failed to report to {addr}: {}", explain(&error));
         }
+    }
+}
+
+/// Connects to a server, and returns its ID.
+pub async fn dial_server(addr: &HostPort, credentials: &Credentials) -> Result<(Link, PeerId), LinkError> {
+    let mut link = Link::dial(addr, credentials).await?;
+    match timeout(HELLO_TIMEOUT, link.receive()).await.map_err(std::io::Error::from)? {
+        Ok(ToMachine::Welcome { server }) => Ok((link, server)),
+        Ok(ToMachine::Refused { reason }) => Err(LinkError::Refused(reason)),
+        Ok(_) | Err(_) => Err(LinkError::NotAServer),
     }
 }

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::transfer_policy::Follow;
-use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_status::{Disk, LiveRelease};
@@ -511,8 +510,6 @@ impl Observer for Tracker {
                 return self.state.lock().received = Some((*from, *hops));
             }
             NodeEvent::Recorded { record } if record.version.ends_with(SERVER_SUFFIX) && !record.left => {
-                let pacing = Pacing::of_version(&record.version);
-                self.deployer().inspect(|deployer| deployer.note_server(record.peer, pacing));
                 return self.add_server(record.peer, record.addr);
             }
             NodeEvent::Unverified { sender, reason, .. } => {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
+use grapevine_blob::error::BlobError;
 use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
-use grapevine_storage::blobs::error::BlobError;
 use shared::ids::ManifestHash;
 use tokio::time::Instant;
 use tracing::debug;

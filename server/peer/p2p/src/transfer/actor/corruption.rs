@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::damage::Inode;
 use grapevine_blob::directory;
-use grapevine_storage::blobs::damage::Inode;
-use grapevine_storage::blobs::manifests;
+use grapevine_blob::manifests;
 use shared::ids::ManifestHash;
 use tracing::warn;
 

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use grapevine_storage::blobs::error::BlobError;
+use grapevine_blob::error::BlobError;
 use shared::ids::ManifestHash;
 use shared::wire::content::Run;
 use tokio::task::JoinSet;

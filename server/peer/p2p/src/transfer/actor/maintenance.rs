@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use grapevine_base::error_chain::explain;
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::damage::BlobFault;
 use grapevine_blob::directory;
-use grapevine_storage::blobs::damage::BlobFault;
-use grapevine_storage::blobs::error::BlobError;
+use grapevine_blob::error::BlobError;
 use shared::ids::ManifestHash;
 use tokio::time::Instant;
 use tracing::warn;

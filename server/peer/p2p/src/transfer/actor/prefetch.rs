@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use grapevine_base::transfer_policy::Follow;
+use grapevine_blob::arrival::Arrival;
 use grapevine_control::wire::prefetch::Upload;
-use grapevine_storage::blobs::reader::Arrival;
 use shared::content::io::Input;
 use shared::format::printable;
 use shared::ids::{ManifestHash, PeerId};

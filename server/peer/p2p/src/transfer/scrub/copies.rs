@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use grapevine_base::error_chain::explain;
+use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::error::BlobError;
+use grapevine_blob::manifests;
 use grapevine_blob::{Blob, directory};
-use grapevine_storage::blobs::damage::{BlobFault, Inode};
-use grapevine_storage::blobs::error::BlobError;
-use grapevine_storage::blobs::manifests;
 use shared::content::manifest::Manifest;
 use shared::ids::ContentHash;
 use tracing::warn;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 
-use grapevine_storage::blobs::manifests;
+use grapevine_blob::manifests;
 use shared::rng::Rng;
 use tempfile::TempDir;
 

@@ -25,7 +25,7 @@ use super::machine::OVERDUE_MS;
 use super::name::Name;
 use super::peer::Peer;
 use super::world::World;
-use crate::{LegacyProbes, Listed, ServiceDetail, ServicePart};
+use crate::{Listed, ServiceDetail, ServicePart};
 
 /// The longest that a pass may count: the interval of checks, the time until one is overdue, and the report's delay.
 pub(crate) const CANDIDATE_PASS_MS: u64 = 2000 + OVERDUE_MS + 3000;
@@ -136,7 +136,7 @@ impl Views {
         self.states.clear();
         for (index, name) in world.database.names.iter().enumerate().filter(|(_, name)| name.latest.is_some()) {
             let record = name.record();
-            let delivery = roster.delivery(&record, record.version, &LegacyProbes::default());
+            let delivery = roster.delivery(&record, record.version);
             let streamed = roster.hub().read(|overview| overview.files.get(&record.id).and_then(|view| view.rollout));
             assert!(streamed.is_none_or(|it| it == delivery.counts), "the stream has {streamed:?}: {delivery:#?}");
             let listing = roster.release(&self.release(name, index), Listed::All);

@@ -1,6 +1,5 @@
 //! What the servers have said about the machine's policy, holds and drains.
 
-use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
 
 use crate::deploy::sequence::Sequence;
@@ -27,7 +26,7 @@ impl<H: Host> Sequence<H> {
     /// Returns whether a state file has been lost, and no server has yet repeated the policy and the hold that it had.
     pub(crate) fn lacks_orders(&self) -> bool {
         let lacks = |Member { state, seen: Wanted { orders, .. }, .. }: &Member<H>| {
-            state.is_adopted && state.name.is_none() && orders.latest.is_none() && orders.pacing != Pacing::None
+            state.is_adopted && state.name.is_none() && orders.latest.is_none()
         };
         !self.is_one_run && !self.is_paced() && self.members.iter().any(lacks)
     }
@@ -46,16 +45,11 @@ impl<H: Host> Sequence<H> {
         self.delay_ms() == Some(ENDLESS_MS)
     }
 
-    /// Returns whether any name of the service has a policy, which a server can enforce.
+    /// Returns whether any name of the service has a policy.
     pub(crate) fn is_paced(&self) -> bool {
         let is_declared =
             self.members.iter().any(|it| it.target.service.as_ref().is_some_and(|it| it.policy.is_some()));
-        let is_enforced = match self[Id(0)].seen.orders.pacing {
-            Pacing::None => false,
-            Pacing::Names => self.delay_ms().is_some(),
-            Pacing::Services | Pacing::Sets => self.delay_ms().is_some() || is_declared,
-        };
-        is_enforced && !self.is_one_run
+        (self.delay_ms().is_some() || is_declared) && !self.is_one_run
     }
 
     /// Returns whether the machine has never started the service, and has found every name already published.

@@ -75,7 +75,7 @@ impl<H: Host> Sequence<H> {
     }
 
     pub(super) fn answer(&self) -> Answer {
-        let Some(OpenRequest { request, asked_ms, .. }) = self.current_request() else { return Answer::Pending };
+        let Some(OpenRequest { request, .. }) = self.current_request() else { return Answer::Pending };
         let asked = request.names();
 
         let latest = asked.iter().flat_map(|id| &self[*id].seen.orders.grants).rfind(|it| it.request == self.number);
@@ -83,20 +83,11 @@ impl<H: Host> Sequence<H> {
             names: asked.iter().copied().filter(|id| grant.names.contains(&self[*id].key)).collect(),
             soak_ms: grant.soak_ms,
         });
-        let name = |id: Id| answer::Name {
-            id,
-            is_granted: self[id].seen.orders.granted >= self.number,
-            has_heard: self[id].seen.orders.heard_ms > *asked_ms,
-            has_policy: self[id].state.turn_delay_ms.is_some(),
-            is_halted: self[id].state.turn_delay_ms == Some(ENDLESS_MS),
-        };
 
         let [silence_ms, fallback_ms] = self.request_timers();
         answer::answer(answer::Facts {
             request: request.clone(),
             grant,
-            names: asked.into_iter().map(name).collect(),
-            is_counted: self.is_counted(),
             is_silent: self.round_ms >= silence_ms,
             may_fall_back: self.round_ms >= fallback_ms,
         })

@@ -4,7 +4,6 @@
 //! server says it is tied to. Until they are accepted, those are its *partners*.
 
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::participant::Pacing;
 use grapevine_control::wire::set::Tie;
 use shared::ids::Version;
 use shared::wire::deployment::Release;
@@ -63,8 +62,7 @@ impl<H: Host> Sequence<H> {
         let is_in_place = state.releases.live.as_ref().is_some_and(|live| live.version >= latest.version)
             || (state.partners.is_empty() && self[id].current().is_some_and(|it| Some(it.content) == latest.content));
         let may_have_sets = || {
-            seen.orders.pacing == Pacing::Sets
-                && (self.is_counted() || (self.state.slot.is_some() && !self.is_paced()))
+            (self.is_counted() || (self.state.slot.is_some() && !self.is_paced()))
                 && !self.is_one_run
                 && self.members.iter().any(|other| other.key != *key)
         };

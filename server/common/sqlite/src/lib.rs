@@ -21,16 +21,16 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::sqlite::connections::{Access, connect_reader, connect_writer, enable_wal, wal_path};
-use crate::sqlite::inode_guard::InodeGuard;
-pub(crate) use crate::sqlite::writer::TransactionObserver;
-use crate::sqlite::writer::{Job, Observer, Work, Writer, persist_replayed_commits};
+use crate::connections::{Access, connect_reader, connect_writer, enable_wal, wal_path};
+use crate::inode_guard::InodeGuard;
+pub use crate::writer::TransactionObserver;
+use crate::writer::{Job, Observer, Work, Writer, persist_replayed_commits};
 
 pub mod connections;
 pub mod inode_guard;
 pub mod quarantine;
 pub mod snapshot;
-pub(crate) mod wal_check;
+pub mod wal_check;
 mod writer;
 
 /// Capacity of the write queue, enough for a few group commits. Callers wait when it is full.
@@ -177,7 +177,7 @@ impl Db {
     }
 
     /// Has the writer call `observer` for each transaction. Only the first call has an effect.
-    pub(crate) fn observe(&self, observer: Observer) {
+    pub fn observe(&self, observer: Arc<dyn TransactionObserver>) {
         self.observer.get_or_init(|| observer);
     }
 
@@ -272,7 +272,7 @@ impl Db {
         self.readers.inode_guard.displaced()
     }
 
-    pub(crate) fn check_in_place(&self) -> Result<(), DbError> {
+    pub fn check_in_place(&self) -> Result<(), DbError> {
         refuse_displaced(&self.readers.inode_guard)
     }
 }
@@ -345,7 +345,7 @@ fn in_savepoint<T, E: From<DbError>>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sqlite::connections::{connect, quick_check};
+    use crate::connections::{connect, quick_check};
 
     const SCHEMA: &str = "CREATE TABLE IF NOT EXISTS numbers (n INTEGER PRIMARY KEY) STRICT";
     const LIMIT: Duration = Duration::from_secs(30);

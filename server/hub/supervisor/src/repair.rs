@@ -10,6 +10,7 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
 use grapevine_net::pki::Cluster;
+use grapevine_p2p::transfer::blob_client::{self, BlobClient, BlobClientError};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::salvage::Salvage;
@@ -21,8 +22,6 @@ use shared::wire::labels::Labels;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
-
-use crate::transfer::blob_client::{self, BlobClient, BlobClientError};
 
 /// Interval between checks for blobs that need repair.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

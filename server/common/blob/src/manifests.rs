@@ -5,15 +5,15 @@ use std::fs;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use grapevine_blob::directory;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::{Scanned, Scanner};
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::manifest::{ManifestError, Root};
 use tracing::warn;
 
-use crate::blobs::damage::{BlobFault, Inode};
-use crate::blobs::error::BlobError;
+use crate::damage::{BlobFault, Inode};
+use crate::directory;
+use crate::error::BlobError;
 
 pub const MANIFESTS_DIR: &str = "manifests";
 /// Read buffer size for chunking. Not tuned.
@@ -83,7 +83,7 @@ pub fn load_any(blob_dir: &Path, content: ContentHash) -> Option<Manifest> {
 }
 
 /// Parses `bytes` as any valid manifest for the blob `content`.
-pub(crate) fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
+pub fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
     let name = Manifest::root_of(bytes).map(Root::name)?;
     Manifest::from_bytes(name, bytes).filter(|manifest| manifest.content() == content)
 }
@@ -106,7 +106,7 @@ pub fn create(blob_dir: &Path, content: ContentHash) -> Result<Manifest, BlobErr
     Ok(manifest)
 }
 
-pub(crate) fn chunk_blob(blob_dir: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
+pub fn chunk_blob(blob_dir: &Path, content: ContentHash) -> Result<(Manifest, Scanned), BlobError> {
     let unreadable = BlobError::io("read a blob");
     let blob = directory::open(blob_dir, content)?;
     let found = blob.metadata().map_err(unreadable)?;

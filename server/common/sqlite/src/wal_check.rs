@@ -14,7 +14,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use crate::sqlite::DbError;
+use crate::DbError;
 
 /// Offset of `application_id` in page 1. <https://www.sqlite.org/fileformat2.html#the_database_header>
 const COMMIT_NUMBER_OFFSET: usize = 68;
@@ -30,7 +30,7 @@ const PAGE_BYTES: std::ops::RangeInclusive<u32> = 512..=65_536;
 const MAX_ATTEMPTS: u32 = 5;
 
 /// Returns the number of the last commit. Numbers wrap around.
-pub(crate) fn commit_number(connection: &Connection) -> rusqlite::Result<i32> {
+pub fn commit_number(connection: &Connection) -> rusqlite::Result<i32> {
     connection.query_row("PRAGMA application_id", [], |row| row.get(0))
 }
 
@@ -179,8 +179,8 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::sqlite::Db;
-    use crate::sqlite::connections::wal_path;
+    use crate::Db;
+    use crate::connections::wal_path;
 
     /// Creates a database with `commits` checkpointed commits and `more` that are only in the WAL.
     fn database(commits: i64, more: i64) -> (TempDir, PathBuf) {

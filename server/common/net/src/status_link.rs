@@ -4,16 +4,15 @@ use std::io;
 use std::net::SocketAddr;
 
 use bytes::{Bytes, BytesMut};
-use grapevine_control::wire::status_message::ToMachine;
-use grapevine_net::connection::bulk::Bulk;
-use grapevine_net::connection::{Connection, HELLO_TIMEOUT, WRITE_TIMEOUT};
-use grapevine_net::dial::{HostPort, Resolver};
-use grapevine_net::pki::credentials::Credentials;
 use shared::format::printable;
 use shared::ids::PeerId;
 use shared::wire::status::{FIRST_BYTE, MAX_FRAME_BYTES, Message, StatusError};
-use tokio::time::timeout;
 use tokio_util::codec::{Decoder as _, Encoder as _, LengthDelimitedCodec};
+
+use crate::connection::bulk::Bulk;
+use crate::connection::{Connection, WRITE_TIMEOUT};
+use crate::dial::{HostPort, Resolver};
+use crate::pki::credentials::Credentials;
 
 /// Size of one read. Small, because every idle connection holds a buffer of this size.
 const READ_BYTES: usize = 4096;
@@ -28,7 +27,7 @@ pub enum LinkError {
     TooLarge,
     #[error(transparent)]
     Invalid(#[from] StatusError),
-    #[error("the peer at this address does not accept status reports; it is not a server, or runs release 0.1.0")]
+    #[error("the peer at this address does not accept status reports; it is not a server")]
     NotAServer,
     #[error("the server refused the connection: {}", printable(.0))]
     Refused(String),
@@ -58,11 +57,11 @@ impl Link {
         self.connection.member().map(|member| member.peer)
     }
 
-    /// Connects to a server and returns its ID. In a cluster, only a member with the `api` role is a server.
+    /// Connects to a server, which speaks first. In a cluster, only a member with the `api` role is a server.
     ///
     /// # Errors
     /// Fails if the address is unreachable or does not belong to a server.
-    pub async fn dial(to: &HostPort, credentials: &Credentials) -> Result<(Self, PeerId), LinkError> {
+    pub async fn dial(to: &HostPort, credentials: &Credentials) -> Result<Self, LinkError> {
         let mut connection = Connection::dial(to, &Resolver::System, credentials).await?;
         if credentials.uses_tls() && !connection.is_api_member() {
             return Err(LinkError::NotAServer);
@@ -71,16 +70,11 @@ impl Link {
         // counts this machine as offline.
         connection.limit_unacknowledged(WRITE_TIMEOUT);
         connection.write_all(&[FIRST_BYTE]).await?;
-        let mut link = Self::new(connection)?;
-        match timeout(HELLO_TIMEOUT, link.receive()).await.map_err(io::Error::from)? {
-            Ok(ToMachine::Welcome { server }) => Ok((link, server)),
-            Ok(ToMachine::Refused { reason }) => Err(LinkError::Refused(reason)),
-            Ok(_) | Err(_) => Err(LinkError::NotAServer),
-        }
+        Ok(Self::new(connection)?)
     }
 
     /// Takes over an inbound connection whose next byte is [`FIRST_BYTE`].
-    pub(crate) async fn accept(connection: Connection) -> io::Result<Self> {
+    pub async fn accept(connection: Connection) -> io::Result<Self> {
         let link = Self::new(connection)?;
         link.connection.read(&mut [0]).await?;
         Ok(link)

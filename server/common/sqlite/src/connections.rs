@@ -12,7 +12,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tracing::warn;
 
-use crate::sqlite::{DbError, wal_check};
+use crate::{DbError, wal_check};
 
 /// How long a statement waits for another process's database lock.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use grapevine_p2p::peer::actor::Command as PeerCommand;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use crate::peer::actor::Command as PeerCommand;
 use crate::supervisor::{Command, Supervisor, SupervisorError};
 
 /// Timeout for copying the origin peer's catalogue. A million entries take under a second, but the peer may be busy.

@@ -11,9 +11,9 @@ use rusqlite::{Connection, ffi};
 use tokio::sync::mpsc::Receiver;
 use tracing::warn;
 
-use crate::sqlite::connections::keep_wal_on_close;
-use crate::sqlite::inode_guard::InodeGuard;
-use crate::sqlite::{DbError, bump_commit_number_if_changed, is_full, refuse_displaced, wal_check};
+use crate::connections::keep_wal_on_close;
+use crate::inode_guard::InodeGuard;
+use crate::{DbError, bump_commit_number_if_changed, is_full, refuse_displaced, wal_check};
 
 /// Maximum jobs per commit, which bounds the latency of the first job.
 const GROUP_LIMIT: usize = 256;
@@ -32,7 +32,7 @@ pub(super) enum Job {
 }
 
 /// Coordinates files outside the database with its transactions. Runs on the writer thread.
-pub(crate) trait TransactionObserver: Debug + Send + Sync {
+pub trait TransactionObserver: Debug + Send + Sync {
     /// Makes durable what the transaction refers to. An error message rolls it back.
     fn before_commit(&self) -> Result<(), String>;
     /// Receives the settled database, or the error of a commit that is in doubt, before the transaction's jobs return.

@@ -17,6 +17,17 @@ use grapevine_deploy::export::Exporter;
 use grapevine_fleet::Fleet;
 use grapevine_net::dial::{HostPort, hairpin, wildcard_to_loopback};
 use grapevine_net::pki::Cluster;
+use grapevine_p2p::fault_injection::FaultInjection;
+use grapevine_p2p::peer::event_publisher::EventPublisher;
+use grapevine_p2p::peer::interner::Interner;
+use grapevine_p2p::peer::log::PeerLoggers;
+use grapevine_p2p::peer::metrics::EventCounters;
+use grapevine_p2p::peer::observer::{Observer, Observers};
+use grapevine_p2p::peer::status::StatusConfig;
+use grapevine_p2p::peer::totals::PeerTotals;
+use grapevine_p2p::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
+use grapevine_p2p::transfer::TransferConfig;
+use grapevine_p2p::transfer::shared_blobs::SharedBlobs;
 use grapevine_storage::store::Store;
 use grapevine_tree::remove::remove_tree;
 use shared::gossip::config::Config;
@@ -29,19 +40,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::warn;
 
-use crate::fault_injection::FaultInjection;
-use crate::fleet_feed::probe_legacy_peers;
-use crate::peer::event_publisher::{EventPublisher, OriginEventPublisher};
-use crate::peer::interner::Interner;
-use crate::peer::log::PeerLoggers;
-use crate::peer::metrics::EventCounters;
-use crate::peer::observer::{Observer, Observers};
-use crate::peer::status::StatusConfig;
-use crate::peer::totals::PeerTotals;
-use crate::peer::{self, PeerConfig, PeerError, PeerHandle, listener};
+use crate::fleet_feed::FleetFeed;
+use crate::store_feed::{OriginObserver, StoreFeed};
 use crate::supervisor::workload::Workload;
-use crate::transfer::TransferConfig;
-use crate::transfer::shared_blobs::SharedBlobs;
 
 pub(crate) mod origin;
 mod startup;
@@ -147,7 +148,7 @@ impl Supervisor {
     /// Starts a supervisor with no peers. They report to `fleet` under `machine_name`, and notify `exporter` of the files
     /// that they store. `advertise` is the external address of the first port; the following ports map to the following
     /// external ports.
-    pub fn with_fleet(
+    pub fn start(
         config: SupervisorConfig,
         exporter: Option<Arc<Exporter>>,
         hub: Hub,
@@ -156,8 +157,6 @@ impl Supervisor {
         advertise: Option<SocketAddr>,
         tasks: &Tasks,
     ) -> Self {
-        let probes = probe_legacy_peers(fleet.clone(), config.cluster.clone());
-        tasks.spawn(tasks.token().clone().run_until_cancelled_owned(probes));
         let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
         let (running, entries) = watch::channel(Vec::new());
         let (origin_at, content_at) = watch::channel(None);
@@ -178,7 +177,7 @@ impl Supervisor {
             config,
             exporter,
             faults: faults.clone(),
-            fleet: fleet.clone(),
+            fleet: Arc::new(FleetFeed(fleet.clone())),
             machine_name,
             advertise,
             hub,
@@ -320,7 +319,7 @@ struct Actor {
     config: SupervisorConfig,
     exporter: Option<Arc<Exporter>>,
     faults: FaultInjection,
-    fleet: Fleet,
+    fleet: Arc<FleetFeed>,
     machine_name: String,
     advertise: Option<SocketAddr>,
     hub: Hub,
@@ -439,8 +438,10 @@ impl Actor {
         let Some(LocalBlobConfig { store, runtime, rules, .. }) = self.config.contents.clone() else { return Ok(()) };
         let (first, listener) = (self.next_port, self.bind_next()?);
         let addr = listener.local_addr().map_err(PeerError::Listen)?;
-        let (shared_blobs, rules) =
-            (self.shared_blobs.for_origin(&store), TransferPolicy { follow: Follow::Origin, ..rules });
+        let (shared_blobs, rules) = (
+            self.shared_blobs.for_origin(Arc::new(StoreFeed(store.clone()))),
+            TransferPolicy { follow: Follow::Origin, ..rules },
+        );
         let config = PeerConfig {
             key: Some(store.key().clone()),
             transfer: Some(TransferConfig {
@@ -451,9 +452,9 @@ impl Actor {
             }),
             ..self.peer_config("origin", addr)
         };
-        let observers = self.observers(Arc::new(OriginEventPublisher(self.publisher.clone(), store)));
+        let observers = self.observers(Arc::new(OriginObserver { events: self.publisher.clone(), store }));
         let status = StatusConfig { fleet: Some(self.fleet.clone()), ..StatusConfig::default() };
-        let started = peer::spawn_recalling(listener, config, status, observers, &self.recalled, &self.tasks).await;
+        let started = peer::spawn(listener, config, status, observers, &self.recalled, &self.tasks).await;
         if started.is_err() {
             self.next_port = first;
         }
@@ -520,7 +521,7 @@ impl Actor {
             transfer.rules.follow = deployer.selection();
             observers = observers.and(deployer);
         }
-        let handle = peer::spawn_recalling(listener, config, status, observers, &self.recalled, &self.tasks).await?;
+        let handle = peer::spawn(listener, config, status, observers, &self.recalled, &self.tasks).await?;
         guard.disarm();
         let id = handle.id();
         self.peers.retain(|_, slot| slot.number != number);
@@ -531,7 +532,7 @@ impl Actor {
     fn observers(&self, publisher: Arc<dyn Observer>) -> Observers {
         let observers =
             Observers::default().and(self.logs.of_a_peer()).and(publisher).and(Arc::new(EventCounters::default()));
-        let observers = observers.and(Arc::new(self.fleet.clone())).and(self.totals.clone());
+        let observers = observers.and(self.fleet.clone()).and(self.totals.clone());
         match &self.exporter {
             Some(exporter) => observers.and(exporter.clone()),
             None => observers,
@@ -566,7 +567,7 @@ impl Actor {
         }
         self.peers.remove(&peer);
         // The machine may be forgotten already, and a failed save is retried.
-        drop(self.fleet.forget(peer).await);
+        drop(self.fleet.0.forget(peer).await);
         self.hub.emit(Event::PeerForgotten { peer });
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::path::Path;
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags, ffi};
 
-use crate::sqlite::DbError;
-use crate::sqlite::connections::{Access, connect, connect_reader, probe, quick_check, uri};
+use crate::DbError;
+use crate::connections::{Access, connect, connect_reader, probe, quick_check, uri};
 
 /// A read-only connection to a database that may be in use.
 #[derive(Debug)]
