@@ -41,7 +41,7 @@ pub mod concurrency;
 mod content_selection;
 pub mod contents;
 pub(crate) mod deploy;
-pub mod fsck;
+pub(crate) mod fsck;
 pub mod help;
 pub mod limits;
 pub mod machines;
@@ -53,11 +53,11 @@ pub mod restart;
 pub mod rollout;
 pub mod serve;
 pub mod setup;
-pub mod shared_storage;
+pub(crate) mod shared_storage;
 pub mod simulate;
 pub mod status;
 mod system_users;
-pub mod trace;
+pub(crate) mod trace;
 pub(crate) mod values;
 pub mod watch;
 
@@ -339,7 +339,7 @@ fn url_flag() -> Arg {
 
 impl Command {
     /// Returns an error message if the combination of flags is invalid.
-    pub fn contradiction(&self) -> Option<String> {
+    pub(crate) fn contradiction(&self) -> Option<String> {
         match self {
             Self::Serve(serve) => serve.validation_error(),
             Self::Bridge(bridge) => bridge.validation_error(),
@@ -393,7 +393,7 @@ impl Command {
     }
 
     /// Returns the data directory that an administrative command works in.
-    pub fn administered_dir(&self) -> Option<&Path> {
+    pub(crate) fn administered_dir(&self) -> Option<&Path> {
         match self {
             Self::Fsck(Fsck { data_dir, .. })
             | Self::Backup(Backup { data_dir, verify: false, .. })

@@ -15,12 +15,12 @@ mod directory;
 pub mod error;
 mod history;
 mod layers;
-pub mod recovery;
+pub(crate) mod recovery;
 pub mod restore;
 mod state;
 pub mod verify;
 
 /// Returns whether `dir` was written by `grapevine backup`.
-pub fn is_backup(dir: &std::path::Path) -> bool {
+pub(crate) fn is_backup(dir: &std::path::Path) -> bool {
     dir.join(directory::LOCK_FILE).exists()
 }

@@ -33,7 +33,7 @@ pub(crate) mod fleet;
 mod hints;
 mod keys;
 mod lines;
-pub mod packaged;
+pub(crate) mod packaged;
 
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];

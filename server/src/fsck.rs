@@ -29,7 +29,7 @@ const BATCH_SIZE: u32 = 500;
 
 /// The check found problems or could not finish.
 #[derive(Debug, thiserror::Error)]
-pub enum FsckError {
+pub(crate) enum FsckError {
     /// The check finished, but problems remain.
     #[error("found {}{hint}", counted(*count, "problem"), hint = if *mendable { "; try --repair" } else { "" })]
     Faults {
@@ -49,7 +49,7 @@ pub enum FsckError {
 }
 
 /// Returns whether `dir` looks like a server's or peer's data directory.
-pub fn is_data_dir(dir: &Path) -> bool {
+pub(crate) fn is_data_dir(dir: &Path) -> bool {
     [CATALOGUE_FILE, "contents", "peers"].iter().any(|name| dir.join(name).exists()) || peers::is_peer_dir(dir)
 }
 
@@ -58,7 +58,7 @@ pub fn is_data_dir(dir: &Path) -> bool {
 ///
 /// # Errors
 /// Returns [`FsckError::Faults`] if problems remain, or another variant if the check could not finish.
-pub fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckError> {
+pub(crate) fn run(dir: &Path, repair: bool, out: &mut impl Write) -> Result<(), FsckError> {
     let contents = BlobStore::at(dir.join("contents"));
     let mut check = Check { dir, contents, repair, out, faults: 0, repaired: 0, mendable: false, checked: 0 };
     check.check_directories()?;

@@ -5,7 +5,7 @@ pub mod assets;
 pub mod backup;
 pub mod commands;
 pub mod config;
-pub mod fsck;
+mod fsck;
 pub mod init;
 pub mod logging;
 pub mod output;

@@ -33,36 +33,36 @@
 //! A driver feeds [`io::Input`]s to a [`node::Node`], drains its [`io::Output`]s after each one, and wakes the node at
 //! `next_wake`. There are two drivers: the server's peer actor and the simulator in [`crate::sim`].
 
-pub mod address_scope;
+mod address_scope;
 mod affiliation;
-pub mod anti_entropy;
+mod anti_entropy;
 pub mod broadcast_cache;
 pub mod catalogue;
 pub mod census;
 pub mod close_reason;
 pub mod config;
-pub mod deadlines;
+mod deadlines;
 pub mod event_mapping;
-pub mod failure_detector;
+mod failure_detector;
 pub mod fingerprint_tree;
-pub mod graft_timers;
+mod graft_timers;
 pub mod handshake;
 pub mod io;
 pub mod latency;
-pub mod legacy_peers;
+mod legacy_peers;
 pub mod links;
 pub mod liveness;
 pub mod membership;
 pub mod node;
 pub mod plumtree;
 pub mod reconcile;
-pub mod reconcile_schedule;
+mod reconcile_schedule;
 mod record_claim;
-pub mod root_election;
+mod root_election;
 pub mod runtime;
-pub mod sequence_tracker;
+mod sequence_tracker;
 pub mod signatures;
 pub mod stats;
-pub mod tree_link;
+mod tree_link;
 pub mod trust;
 pub mod updates;

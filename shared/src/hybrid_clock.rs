@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const COUNTER_BITS: u32 = 16;
 /// How far a timestamp may be ahead of wall time before a clock is considered wrong. Far above the skew of synchronized
 /// clocks.
-pub const MAX_CLOCK_SKEW: Duration = Duration::from_mins(10);
+pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_mins(10);
 
 /// A hybrid logical timestamp: Unix time in milliseconds in the upper 48 bits and a counter in the lower 16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]

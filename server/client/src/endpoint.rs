@@ -122,7 +122,7 @@ impl Endpoint {
     }
 
     /// Returns the `Authorization` header value: the token, or else the URL's user name and password.
-    pub fn authorization(&self) -> Option<HeaderValue> {
+    pub(crate) fn authorization(&self) -> Option<HeaderValue> {
         self.token.as_ref().map(|Token(value)| value).or(self.credentials.as_ref()).cloned()
     }
 

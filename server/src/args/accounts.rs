@@ -48,7 +48,7 @@ pub enum Token {
 }
 
 impl User {
-    pub fn data_dir(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Add(flags) => &flags.directory,
             Self::Change(flags) => &flags.directory,
@@ -60,7 +60,7 @@ impl User {
 }
 
 impl Token {
-    pub fn data_dir(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Create(flags) => &flags.directory,
             Self::Revoke(flags) => &flags.directory,

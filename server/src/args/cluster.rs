@@ -15,7 +15,7 @@ use shared::wire::labels::Labels;
 use crate::args::values::{machine_name, one_of, uses};
 
 /// Default value of `--data-dir`.
-pub const DATA_DIR: &str = "grapevine-data";
+pub(crate) const DATA_DIR: &str = "grapevine-data";
 
 /// Subcommands of `grapevine cluster`.
 #[derive(Debug, Clone, Subcommand)]
@@ -81,7 +81,7 @@ pub enum Cluster {
 }
 
 impl Cluster {
-    pub fn data_dir(&self) -> &Path {
+    pub(crate) fn data_dir(&self) -> &Path {
         let directory = match self {
             Self::Init(flags) => &flags.directory,
             Self::Invite(flags) => &flags.directory,

@@ -7,7 +7,7 @@ use clap::Args;
 use clap::builder::TypedValueParser as _;
 use grapevine_base::flag_values::{duration, path, rate, rate_in, seconds, size};
 
-pub use crate::args::content_selection::ContentSelection;
+pub(crate) use crate::args::content_selection::ContentSelection;
 use crate::args::values::program;
 
 /// File content options shared by `serve` and `peer`.

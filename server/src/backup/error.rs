@@ -61,11 +61,11 @@ pub enum BackupError {
 
 impl BackupError {
     /// Returns whether the input was refused, as opposed to an operation having failed.
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         !matches!(self, Self::Read(..) | Self::Write(..) | Self::Database(..))
     }
 
-    pub fn unusable(path: &Path, error: io::Error) -> Self {
+    pub(crate) fn unusable(path: &Path, error: io::Error) -> Self {
         let is_file = matches!(error.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory);
         if is_file && path.is_file() { Self::IsAFile(path.to_owned()) } else { Self::Unusable(path.to_owned(), error) }
     }

@@ -50,7 +50,7 @@ pub(super) fn write_marker(data_dir: &Path, marker: RestoreMarker) -> Result<(),
 ///
 /// # Errors
 /// Fails if the restore was interrupted, or its accounts are missing.
-pub fn check_marker(data_dir: &Path) -> Result<bool, BackupError> {
+pub(crate) fn check_marker(data_dir: &Path) -> Result<bool, BackupError> {
     let path = data_dir.join(MARKER_FILE);
     // Other startup checks report an inaccessible data directory.
     if !path.exists() {
@@ -67,14 +67,14 @@ pub fn check_marker(data_dir: &Path) -> Result<bool, BackupError> {
 }
 
 /// Returns the addresses of the most recently seen machines, which cannot dial a server that has moved.
-pub fn contacts(fleet: &Fleet) -> Vec<HostPort> {
+pub(crate) fn contacts(fleet: &Fleet) -> Vec<HostPort> {
     let mut machines = fleet.roster();
     machines.sort_by(|a, b| b.last_seen.cmp(&a.last_seen));
     machines.into_iter().filter_map(|machine| machine.addr).map(HostPort::from).take(MAX_CONTACTS).collect()
 }
 
 #[derive(Debug)]
-pub struct Recovery {
+pub(crate) struct Recovery {
     pub data_dir: PathBuf,
     pub store: Store,
     pub supervisor: Supervisor,
@@ -84,7 +84,7 @@ pub struct Recovery {
 impl Recovery {
     /// Raises [`Condition::Restoring`] in a cluster, and recovers in the background. `POST /recover`
     /// ends the wait by clearing the condition.
-    pub fn start(self, tasks: &Tasks) {
+    pub(crate) fn start(self, tasks: &Tasks) {
         if self.supervisor.cluster().role().is_some() {
             self.hub.raise(Condition::Restoring, self.reporting().describe());
         }

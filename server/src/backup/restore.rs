@@ -22,7 +22,7 @@ const IGNORED: [&str; 3] = [LOCK_FILE, accounts::LOCK, LOST_AND_FOUND];
 
 /// A complete backup and a missing or empty data directory.
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     backup: BackupDir,
     manifest: BackupManifest,
     target: Location,
@@ -33,7 +33,7 @@ impl Plan {
     ///
     /// # Errors
     /// Fails if `dir` holds no complete backup, or `data_dir` is not empty.
-    pub fn new(dir: &Path, data_dir: &Path) -> Result<Self, BackupError> {
+    pub(crate) fn new(dir: &Path, data_dir: &Path) -> Result<Self, BackupError> {
         let (backup, manifest) = BackupDir::open(dir)?;
         check_separate(dir, data_dir)?;
         check_empty(data_dir)?;
@@ -45,7 +45,7 @@ impl Plan {
     ///
     /// # Errors
     /// Fails on damage that may not be skipped, or on an I/O error. The data directory is then emptied again.
-    pub fn run(self, skip_damaged: bool) -> Result<(BackupManifest, Vec<Damage>), BackupError> {
+    pub(crate) fn run(self, skip_damaged: bool) -> Result<(BackupManifest, Vec<Damage>), BackupError> {
         check_empty(&self.target.path)?;
         match self.copy(skip_damaged) {
             Ok(skipped) => Ok((self.manifest, skipped)),

@@ -9,7 +9,7 @@ use grapevine_base::hint::quote;
 use super::ConfigError;
 use crate::args::cluster;
 
-pub const CONFIG_FILE: &str = "/etc/grapevine/grapevine.toml";
+pub(crate) const CONFIG_FILE: &str = "/etc/grapevine/grapevine.toml";
 const DATA_DIR: &str = "/var/lib/grapevine";
 /// Commands that work in a service's data directory. Services never read the file by default, so that it cannot affect
 /// other processes on the machine.
@@ -34,7 +34,7 @@ pub(super) fn file_for(command: &str) -> Result<Option<&'static Path>, ConfigErr
 }
 
 /// Formats an administrative command for the data directory `dir`, as a hint for the operator.
-pub fn command_line(args: &str, dir: &Path) -> String {
+pub(crate) fn command_line(args: &str, dir: &Path) -> String {
     if is_service_dir(dir) {
         format!("sudo grapevine {args}")
     } else {
@@ -43,6 +43,6 @@ pub fn command_line(args: &str, dir: &Path) -> String {
 }
 
 /// Returns whether `dir` is the data directory of the packaged services.
-pub fn is_service_dir(dir: &Path) -> bool {
+pub(crate) fn is_service_dir(dir: &Path) -> bool {
     dir == Path::new(DATA_DIR) && Path::new(CONFIG_FILE).exists()
 }

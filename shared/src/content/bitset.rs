@@ -28,7 +28,7 @@ impl BitSet {
     }
 
     /// Returns the 64-bit word at index `word_index`, or 0 if out of range.
-    pub fn word(&self, word_index: u32) -> u64 {
+    pub(crate) fn word(&self, word_index: u32) -> u64 {
         self.words.get(index(word_index)).copied().unwrap_or(0)
     }
 
@@ -92,7 +92,7 @@ impl BitSet {
 }
 
 /// Returns the `(word index, bit mask)` pairs that cover `run`.
-pub fn word_masks(run: Run) -> impl Iterator<Item = (u32, u64)> {
+pub(crate) fn word_masks(run: Run) -> impl Iterator<Item = (u32, u64)> {
     let (first, end) = (run.first, run.end());
     (first / WORD_BITS..end.div_ceil(WORD_BITS)).map(move |word_index| {
         let from = u64::MAX << first.saturating_sub(word_index * WORD_BITS).min(WORD_BITS - 1);
@@ -102,7 +102,7 @@ pub fn word_masks(run: Run) -> impl Iterator<Item = (u32, u64)> {
 }
 
 /// Finds the first set bit at or after `start`, wrapping around, in the bitset `word(0)..word(words)`.
-pub fn next_set_wrapping(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
+pub(crate) fn next_set_wrapping(words: u32, start: u32, word: impl Fn(u32) -> u64) -> Option<u32> {
     next(words, start, &word).or_else(|| next(words.min(start.div_ceil(WORD_BITS)), 0, &word))
 }
 

@@ -69,7 +69,7 @@ impl Default for Chunker {
 
 impl Chunker {
     /// Resumes chunking at `offset`, which must be a chunk boundary.
-    pub fn at(offset: u64) -> Self {
+    pub(crate) fn at(offset: u64) -> Self {
         Self { tables: Box::new(GearTables::new()), params: ChunkParams::at(offset), offset, len_bytes: 0, hash: 0 }
     }
 

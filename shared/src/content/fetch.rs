@@ -35,11 +35,9 @@ use crate::content::fetch::sources::Ban;
 use crate::content::fetch::transfer::Transfer;
 use crate::content::io::{Input, Output, RequestId, SourceId};
 use crate::content::manifest::Manifest;
-use crate::content::swarm::{MIN_RELAYS, MIN_SWARM_BYTES};
 use crate::ids::{ManifestHash, PeerId};
 use crate::rng::Rng;
 use crate::time::Instant;
-use crate::wire::content::Run;
 
 mod lifecycle;
 mod long_links;
@@ -184,15 +182,6 @@ impl Fetcher {
         self.transfers.get(&name).map(|transfer| transfer.missing_bytes)
     }
 
-    /// Returns how many more sources the active downloads should have. Stores do not count, because they are the
-    /// bottleneck that relays avoid.
-    pub fn missing_relays(&self) -> usize {
-        let active = self.active.iter().filter_map(|name| self.transfers.get(name));
-        let missing_bytes = active.map(|transfer| transfer.missing_bytes).fold(0, u64::saturating_add);
-        let relays = self.sources.values().filter(|source| !source.is_store).count();
-        if missing_bytes < MIN_SWARM_BYTES { 0 } else { MIN_RELAYS.saturating_sub(relays) }
-    }
-
     /// Returns the transfers that have started.
     pub fn active(&self) -> impl Iterator<Item = ManifestHash> {
         self.active.iter().copied()
@@ -202,10 +191,5 @@ impl Fetcher {
     pub fn is_offered_by(&self, source: SourceId, name: ManifestHash) -> bool {
         let offer = self.transfers.get(&name).and_then(|transfer| transfer.availability.get(&source));
         offer.is_some_and(|offer| offer.has.count() > 0)
-    }
-
-    /// Returns the runs of chunks that a transfer has stored locally.
-    pub fn held(&self, name: ManifestHash) -> impl Iterator<Item = Run> {
-        self.transfers.get(&name).into_iter().flat_map(|transfer| transfer.have.runs())
     }
 }

@@ -12,9 +12,9 @@ use crate::rng::Rng;
 use crate::wire::advert::{Advert, Likelihood, Query};
 
 /// Sources besides stores that a download should have: as many as a peer has neighbours beside the origin.
-pub(super) const MIN_RELAYS: usize = 4;
+const MIN_RELAYS: usize = 4;
 /// Less data does not justify further connections.
-pub(super) const MIN_SWARM_BYTES: u64 = 4 << 20;
+const MIN_SWARM_BYTES: u64 = 4 << 20;
 /// How long the second peer of a zone waits for data before it downloads from other zones.
 pub(super) const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 /// How many peers of the origin's own zone dial it. Fewer would make its uplink depend on theirs.

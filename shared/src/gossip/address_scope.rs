@@ -17,7 +17,7 @@ use crate::wire::peer::PeerMessage;
 const UNREACHABLE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// Resolves an address advertised by the peer at `remote`, replacing a wildcard or loopback IP with that peer's IP.
-pub fn resolve_advertised(advertised: SocketAddr, remote: SocketAddr) -> SocketAddr {
+pub(crate) fn resolve_advertised(advertised: SocketAddr, remote: SocketAddr) -> SocketAddr {
     let (ip, observed) = (advertised.ip(), remote.ip());
     if !(ip.is_unspecified() || ip.is_loopback() && !observed.is_loopback()) {
         advertised
@@ -30,7 +30,7 @@ pub fn resolve_advertised(advertised: SocketAddr, remote: SocketAddr) -> SocketA
 }
 
 /// Returns `message` with loopback IPs replaced by wildcards for sending to another machine, or `None` if it has none.
-pub fn rewrite_loopback(message: &PeerMessage) -> Option<PeerMessage> {
+pub(crate) fn rewrite_loopback(message: &PeerMessage) -> Option<PeerMessage> {
     if !message.kind().tells_addrs {
         return None;
     }

@@ -15,14 +15,14 @@ use crate::gossip::runtime::Runtime;
 use crate::time::Instant;
 use crate::wire::peer::{Claim, Fingerprint, PeerMessage, Set, Wanted};
 
-pub mod fetch;
+pub(crate) mod fetch;
 
 /// Maximum restarts of census reconciliation per link. Expired records can leave a permanent difference, over which two
 /// links could otherwise keep queueing behind each other.
 const MAX_CENSUS_RETRIES: u8 = 32;
 
 #[derive(Debug)]
-pub struct AntiEntropy {
+pub(crate) struct AntiEntropy {
     /// How long a fingerprint mismatch must stay unchanged before it triggers reconciliation.
     grace_period: Duration,
     /// Minimum interval between reconciliations on one link.
@@ -36,7 +36,7 @@ pub struct AntiEntropy {
 
 /// The two replicated sets that neighbours reconcile.
 #[derive(Debug, Clone, Copy)]
-pub struct Sets<'a> {
+pub(crate) struct Sets<'a> {
     pub catalogue: &'a Catalogue,
     pub census: &'a Census,
 }
@@ -44,7 +44,7 @@ pub struct Sets<'a> {
 impl AntiEntropy {
     /// Creates the anti-entropy state. A fingerprint mismatch must last for `grace_period` to trigger reconciliation,
     /// which runs at most once per `min_interval` on each link.
-    pub fn new(grace_period: Duration, min_interval: Duration) -> Self {
+    pub(crate) fn new(grace_period: Duration, min_interval: Duration) -> Self {
         Self {
             grace_period,
             min_interval,
@@ -55,7 +55,7 @@ impl AntiEntropy {
     }
 
     /// Starts catalogue reconciliation on `link`, or schedules it if the previous one was too recent.
-    pub fn compare_with(&self, link: LinkId, catalogue: &Catalogue, rt: &mut Runtime) {
+    pub(crate) fn compare_with(&self, link: LinkId, catalogue: &Catalogue, rt: &mut Runtime) {
         let Some(schedule) = rt.links.get_mut(link).map(|link| &mut link.comparison) else { return };
         if let Some(later) = schedule.begin(rt.now, self.min_interval) {
             return rt.deadlines.hasten(Deadline::Links, later);
@@ -68,7 +68,7 @@ impl AntiEntropy {
     ///
     /// If `link` is new too, the tree may have had no path to this part of the overlay when the update was published.
     /// In that case, reconciles with all neighbours once the broadcast is overdue.
-    pub fn young_news_came(&mut self, link: LinkId, rt: &mut Runtime) {
+    pub(crate) fn young_news_came(&mut self, link: LinkId, rt: &mut Runtime) {
         // Doubled because the tree takes a while to start using a new link.
         if rt.links.get(link).is_some_and(|link| rt.now - link.opened < 2 * self.grace_period) {
             let last = rt.now + self.grace_period + self.min_interval;
@@ -79,7 +79,7 @@ impl AntiEntropy {
     }
 
     /// Starts due reconciliations and abandons the current fetch if it has timed out.
-    pub fn tick(&mut self, sets: Sets<'_>, rt: &mut Runtime) {
+    pub(crate) fn tick(&mut self, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some((first, last)) = self.reconcile_all_at.filter(|(first, _)| *first <= rt.now) {
             self.reconcile_all_at = (first < last).then_some((last, last));
             for link in rt.links.neighbour_links() {
@@ -103,7 +103,7 @@ impl AntiEntropy {
 
     /// Checks a neighbour's catalogue fingerprint and reconciles if a mismatch persists. Brief mismatches are expected
     /// while broadcasts are in flight.
-    pub fn compare_sums(&self, id: LinkId, theirs: Fingerprint, catalogue: &Catalogue, rt: &mut Runtime) {
+    pub(crate) fn compare_sums(&self, id: LinkId, theirs: Fingerprint, catalogue: &Catalogue, rt: &mut Runtime) {
         let Some(link) = rt.links.get_mut(id) else { return };
         if !matches!(link.role, Role::Neighbour { .. }) {
             return link.comparison.is_settled();
@@ -114,7 +114,7 @@ impl AntiEntropy {
     }
 
     /// Handles `Reconcile`: responds for the ranges that differ and requests the entries this node lacks.
-    pub fn claimed(&mut self, link: LinkId, set: Set, claims: &[Claim], sets: Sets<'_>, rt: &mut Runtime) {
+    pub(crate) fn claimed(&mut self, link: LinkId, set: Set, claims: &[Claim], sets: Sets<'_>, rt: &mut Runtime) {
         let answer = match set {
             Set::Catalogue => reconcile::answer(sets.catalogue, claims),
             Set::Census if sets.census.is_on() => reconcile::answer(sets.census.records(), claims),
@@ -131,7 +131,7 @@ impl AntiEntropy {
     }
 
     /// Continues fetching missing entries from a neighbour after one page of them has been merged.
-    pub fn came(&mut self, link: LinkId, page: Page, sets: Sets<'_>, rt: &mut Runtime) {
+    pub(crate) fn came(&mut self, link: LinkId, page: Page, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some(fetched) = self.fetch.came(link, page, rt.now) {
             self.after_fetch(&fetched, sets, rt);
         }
@@ -139,7 +139,7 @@ impl AntiEntropy {
     }
 
     /// Stops fetching from a link that has closed or timed out.
-    pub fn gone(&mut self, link: LinkId, sets: Sets<'_>, rt: &mut Runtime) {
+    pub(crate) fn gone(&mut self, link: LinkId, sets: Sets<'_>, rt: &mut Runtime) {
         if let Some(fetched) = self.fetch.gone(link) {
             self.after_fetch(&fetched, sets, rt);
         }
@@ -179,7 +179,7 @@ impl AntiEntropy {
 }
 
 /// Starts census reconciliation on `link`, if the census is enabled.
-pub fn reconcile_census(link: LinkId, census: &Census, rt: &mut Runtime) {
+pub(crate) fn reconcile_census(link: LinkId, census: &Census, rt: &mut Runtime) {
     if census.is_on() {
         let opening = reconcile::initial_claim(census.records());
         rt.send(vec![link], PeerMessage::Reconcile(Set::Census, vec![opening]));
@@ -187,7 +187,7 @@ pub fn reconcile_census(link: LinkId, census: &Census, rt: &mut Runtime) {
 }
 
 /// Handles `Request` by sending one page of entries per requested range or key list.
-pub fn on_request(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt: &mut Runtime) {
+pub(crate) fn on_request(link: LinkId, set: Set, wanted: &[Wanted], sets: Sets<'_>, rt: &mut Runtime) {
     for wanted in wanted {
         let message = match set {
             Set::Catalogue => {

@@ -24,7 +24,7 @@ pub struct Route {
 
 /// Recent broadcasts, kept for neighbours that missed them. Few are ever requested, so lookups are linear.
 #[derive(Debug)]
-pub struct BroadcastCache {
+pub(crate) struct BroadcastCache {
     /// Cached broadcasts in arrival order.
     entries: VecDeque<CacheEntry>,
     limits: Retention,
@@ -40,12 +40,12 @@ struct CacheEntry {
 }
 
 impl BroadcastCache {
-    pub fn new(limits: Retention) -> Self {
+    pub(crate) fn new(limits: Retention) -> Self {
         Self { entries: VecDeque::new(), limits }
     }
 
     /// Caches a broadcast, evicting the oldest if the cache is full.
-    pub fn keep(&mut self, id: MessageId, from: Option<LinkId>, pushed: Pushed, now: Instant) {
+    pub(crate) fn keep(&mut self, id: MessageId, from: Option<LinkId>, pushed: Pushed, now: Instant) {
         while self.entries.len() >= self.limits.count {
             self.entries.pop_front();
         }
@@ -53,13 +53,13 @@ impl BroadcastCache {
     }
 
     /// Returns the incoming link and hop count of a cached broadcast. Scans from newest to oldest.
-    pub fn route_of(&self, id: MessageId) -> Option<Route> {
+    pub(crate) fn route_of(&self, id: MessageId) -> Option<Route> {
         let entry = self.entries.iter().rev().find(|entry| entry.id == id)?;
         Some(Route { from: entry.from, hops: entry.pushed.hops })
     }
 
     /// Evicts expired broadcasts and releases the capacity left over from a burst.
-    pub fn forget_the_old(&mut self, now: Instant) {
+    pub(crate) fn forget_the_old(&mut self, now: Instant) {
         while self.entries.front().is_some_and(|entry| now - entry.received_at > self.limits.time) {
             self.entries.pop_front();
         }
@@ -70,7 +70,7 @@ impl BroadcastCache {
 
     /// Returns the cached broadcasts within `ranges`, once each and in arrival order. Overlapping ranges, which correct
     /// peers never request, may match only in part.
-    pub fn of_ranges(&self, ranges: &[IdRange]) -> impl Iterator<Item = (MessageId, &Pushed)> {
+    pub(crate) fn of_ranges(&self, ranges: &[IdRange]) -> impl Iterator<Item = (MessageId, &Pushed)> {
         let mut ranges = ranges.to_vec();
         ranges.sort_unstable_by_key(|range| (range.source, range.first));
         let is_wanted = move |id: MessageId| {

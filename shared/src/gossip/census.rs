@@ -129,7 +129,7 @@ impl Census {
         self.is_prompt = true;
     }
 
-    pub fn is_on(&self) -> bool {
+    pub(crate) fn is_on(&self) -> bool {
         self.config.peers > 0
     }
 
@@ -138,7 +138,7 @@ impl Census {
     }
 
     /// Merges a record and returns whether it was new. A full census ignores unknown peers.
-    pub fn merge(&mut self, record: Arc<Record>, now: Instant) -> bool {
+    pub(crate) fn merge(&mut self, record: Arc<Record>, now: Instant) -> bool {
         let has_capacity = self.records.len() < self.config.peers || self.records.get(record.key()).is_some();
         let peer = record.peer;
         let has_expired = |old: &Arc<Record>| old.source == record.source && old.peer == peer && !record.replaces(old);
@@ -164,7 +164,7 @@ impl Census {
     }
 
     /// Schedules publication of this peer's record after an active view change.
-    pub fn neighbours_changed(&mut self, now: Instant, rng: &mut Rng) {
+    pub(crate) fn neighbours_changed(&mut self, now: Instant, rng: &mut Rng) {
         if self.is_on() && self.changed.is_none() {
             let delay_permille = u32::try_from(rng.below(500)).unwrap_or(0) + 500;
             self.changed = Some(PendingChange { at: now, delay_permille });
@@ -173,7 +173,7 @@ impl Census {
 
     /// Returns when to publish this peer's next record, given its current count of `applied` updates. The deadline
     /// moves later as more peers join.
-    pub fn next_due(&self, applied: u64) -> Option<Instant> {
+    pub(crate) fn next_due(&self, applied: u64) -> Option<Instant> {
         let counters_changed = self.last_published_applied != Some(applied);
         let is_early = self.is_prompt && self.last_published.is_none();
         let interval = if is_early { self.config.shortest } else { self.publish_interval() };
@@ -195,14 +195,14 @@ impl Census {
     }
 
     /// Marks this peer's record as published and returns the serial number to put in it.
-    pub fn next_serial(&mut self, applied: u64, now: Instant) -> u64 {
+    pub(crate) fn next_serial(&mut self, applied: u64, now: Instant) -> u64 {
         (self.last_published, self.changed, self.last_published_applied) = (Some(now), None, Some(applied));
         self.serial += 1;
         self.serial
     }
 
     /// Returns the peers reachable from `from` through the neighbour lists in the records.
-    pub fn overlay_of(&self, from: PeerId) -> BTreeSet<PeerId> {
+    pub(crate) fn overlay_of(&self, from: PeerId) -> BTreeSet<PeerId> {
         reachable(self.records.iter().map(|entry| &entry.record), [from])
     }
 
@@ -226,16 +226,12 @@ impl Census {
         let mut restored: Vec<_> = self.tombstones.iter().filter(|old| reached.contains(&old.peer)).cloned().collect();
         self.tombstones.retain(|old| !reached.contains(&old.peer));
         restored.retain(|record| self.merge(Arc::clone(record), now));
-        Sweep { expired: self.expire_except(&reached, now), restored }
+        Sweep { expired: self.expire(&reached, now), restored }
     }
 
-    /// Removes the records of peers that successive calls have found unreachable from `me` for the retention period,
-    /// and returns those peers.
-    pub fn expire(&mut self, me: PeerId, now: Instant) -> Vec<PeerId> {
-        self.expire_except(&self.overlay_of(me), now)
-    }
-
-    fn expire_except(&mut self, reached: &BTreeSet<PeerId>, now: Instant) -> Vec<PeerId> {
+    /// Removes the records of peers that successive calls have found outside `reached` for the retention period, and
+    /// returns those peers.
+    fn expire(&mut self, reached: &BTreeSet<PeerId>, now: Instant) -> Vec<PeerId> {
         // Neighbour lists can lag by one publish interval.
         let keep = self.config.keep.max(self.publish_interval() * 2);
         let unreachable = self.records.iter().map(|entry| entry.record.peer).filter(|peer| !reached.contains(peer));

@@ -88,13 +88,13 @@ pub enum Reason {
 
 impl Reason {
     /// Parses the reason text of a received `Goodbye`.
-    pub fn told(text: String) -> Self {
+    pub(crate) fn told(text: String) -> Self {
         let known = [Self::Full, Self::MakingRoom, Self::AnotherLink, Self::Leaving];
         known.into_iter().find(|reason| reason.to_string() == text).unwrap_or(Self::Told(text))
     }
 
     /// Whether this is a routine rejection: a full active view or a duplicate link.
-    pub fn is_no_fault(&self) -> bool {
+    pub(crate) fn is_no_fault(&self) -> bool {
         matches!(self, Self::Full | Self::AnotherLink)
     }
 
@@ -162,7 +162,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// Whether the rejection is temporary, so that a retry or another peer may succeed.
-    pub fn passes(self) -> bool {
+    pub(crate) fn passes(self) -> bool {
         match self {
             Self::TooManyFiles | Self::StandsBy | Self::OutdatedBridge => true,
             Self::LongName

@@ -4,7 +4,7 @@
 use crate::time::Instant;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Deadline {
+pub(crate) enum Deadline {
     /// Timer for the links' heartbeats, handshake timeouts and deferred reconciliations.
     Links,
     /// Timer for a node on standby to check whether the older peer with its ID is still alive.
@@ -57,36 +57,36 @@ pub struct Deadlines {
 
 impl Deadlines {
     /// Sets a timer, replacing its previous expiry time.
-    pub fn set(&mut self, deadline: Deadline, at: Instant) {
+    pub(crate) fn set(&mut self, deadline: Deadline, at: Instant) {
         self.put(deadline, Some(at));
     }
 
     /// Sets a timer, or stops it if `at` is `None`.
-    pub fn put(&mut self, deadline: Deadline, at: Option<Instant>) {
+    pub(crate) fn put(&mut self, deadline: Deadline, at: Option<Instant>) {
         *self.slot(deadline) = at;
     }
 
     /// Sets a timer to `at` unless it already expires earlier.
-    pub fn hasten(&mut self, deadline: Deadline, at: Instant) {
+    pub(crate) fn hasten(&mut self, deadline: Deadline, at: Instant) {
         let planned = self.slot(deadline);
         *planned = Some(planned.map_or(at, |planned| planned.min(at)));
     }
 
-    pub fn stop(&mut self, deadline: Deadline) {
+    pub(crate) fn stop(&mut self, deadline: Deadline) {
         self.put(deadline, None);
     }
 
     /// Whether a timer is pending or has expired.
-    pub fn is_set(&self, deadline: Deadline) -> bool {
+    pub(crate) fn is_set(&self, deadline: Deadline) -> bool {
         self.all().iter().any(|(other, at)| *other == deadline && at.is_some())
     }
 
-    pub fn is_due(&self, deadline: Deadline, now: Instant) -> bool {
+    pub(crate) fn is_due(&self, deadline: Deadline, now: Instant) -> bool {
         self.all().iter().any(|(other, at)| *other == deadline && at.is_some_and(|at| at <= now))
     }
 
     /// Returns the first expired timer that follows `previous` in declaration order.
-    pub fn due_after(&self, previous: Option<Deadline>, now: Instant) -> Option<Deadline> {
+    pub(crate) fn due_after(&self, previous: Option<Deadline>, now: Instant) -> Option<Deadline> {
         let follows = |deadline: Deadline| previous.is_none_or(|previous| deadline > previous);
         let due = |(deadline, at): &(Deadline, Option<Instant>)| at.is_some_and(|at| at <= now) && follows(*deadline);
         self.all().into_iter().find(due).map(|(deadline, _)| deadline)

@@ -19,7 +19,7 @@ pub struct FailureDetector {
 }
 
 /// Returns how long a neighbour stays suspected before its link is closed. `wait` is the probe timeout.
-pub fn suspicion_timeout(wait: Duration, config: &Liveness) -> Duration {
+pub(crate) fn suspicion_timeout(wait: Duration, config: &Liveness) -> Duration {
     wait * config.suspicion_multiplier
 }
 
@@ -49,46 +49,46 @@ impl FailureDetector {
     }
 
     /// Records an incoming message, which clears any suspicion.
-    pub fn heard(&mut self, now: Instant) {
+    pub(crate) fn heard(&mut self, now: Instant) {
         self.heard = now;
         self.unanswered = None;
         self.suspected = false;
     }
 
-    pub fn last_heard(&self) -> Instant {
+    pub(crate) fn last_heard(&self) -> Instant {
         self.heard
     }
 
     /// Records an outgoing message other than a heartbeat.
-    pub fn said(&mut self, now: Instant) {
+    pub(crate) fn said(&mut self, now: Instant) {
         self.unanswered.get_or_insert(now);
     }
 
     /// Handles a pong, sampling the round-trip time if `nonce` matches the outstanding ping.
-    pub fn answered(&mut self, nonce: u32, now: Instant) {
+    pub(crate) fn answered(&mut self, nonce: u32, now: Instant) {
         let Some(ping_sent) = self.ping_sent.filter(|_| nonce == self.nonce) else { return };
         self.ping_sent = None;
         self.round_trip.sample(now - ping_sent);
     }
 
     /// Returns the smoothed round-trip time, or `None` before the first pong.
-    pub fn round_trip(&self) -> Option<Duration> {
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.round_trip.usual()
     }
 
     /// Returns the round-trip timeout (RTO), or `None` before the first pong.
-    pub fn usual_wait(&self) -> Option<Duration> {
+    pub(crate) fn usual_wait(&self) -> Option<Duration> {
         self.round_trip.longest()
     }
 
     /// Makes a ping due immediately, unless one is outstanding.
-    pub fn probe_now(&mut self, now: Instant) {
+    pub(crate) fn probe_now(&mut self, now: Instant) {
         // Backdating the unanswered message makes the next check send a ping.
         self.unanswered = Some(if self.ping_sent.is_none() { Instant::START } else { now });
     }
 
     /// Extends all timeouts by `pause`, during which this node was stalled and could not receive.
-    pub fn discount(&mut self, pause: Duration) {
+    pub(crate) fn discount(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
         self.unanswered = self.unanswered.map(|at| at + pause);
         self.ping_sent = self.ping_sent.map(|at| at + pause);

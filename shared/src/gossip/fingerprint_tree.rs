@@ -64,7 +64,7 @@ impl Prefix {
     }
 
     /// Returns the 16 subranges, or none at the maximum depth.
-    pub fn children(self) -> impl Iterator<Item = Self> {
+    pub(crate) fn children(self) -> impl Iterator<Item = Self> {
         let divisible = DIGIT_BITS * u32::from(self.depth) < u64::BITS;
         let children = if divisible { 0..FANOUT } else { 0..0 };
         children.map(move |digit| Self { depth: self.depth + 1, digits: (self.digits << DIGIT_BITS) | digit })
@@ -130,7 +130,7 @@ impl<T: Entry> FingerprintTree<T> {
     }
 
     /// Inserts `entry`, overwriting any entry at `key`.
-    pub fn put(&mut self, key: Key, entry: T) {
+    pub(crate) fn put(&mut self, key: Key, entry: T) {
         let hash = entry.hash();
         let slot = Slot { key, hash, entry };
         let Some(range) = self.ranges.get_mut(range_index(key, self.depth)) else { return };
@@ -150,7 +150,7 @@ impl<T: Entry> FingerprintTree<T> {
         self.split_if_full();
     }
 
-    pub fn remove(&mut self, key: Key) -> Option<T> {
+    pub(crate) fn remove(&mut self, key: Key) -> Option<T> {
         let range = self.ranges.get_mut(range_index(key, self.depth))?;
         let found = range.binary_search_by_key(&key, |slot| slot.key).ok()?;
         let slot = range.remove(found);
@@ -169,7 +169,7 @@ impl<T: Entry> FingerprintTree<T> {
         std::hint::black_box(leaves.into_iter().flatten().fold(0, |sum, slot| sum ^ slot.hash));
     }
 
-    pub fn hash_of(&self, key: Key) -> Option<u64> {
+    pub(crate) fn hash_of(&self, key: Key) -> Option<u64> {
         self.slot(key).map(|slot| slot.hash)
     }
 
@@ -192,7 +192,7 @@ impl<T: Entry> FingerprintTree<T> {
     }
 
     /// Returns the fingerprint of `range`, or `None` if it is narrower than a leaf and thus small enough to list.
-    pub fn short(&self, range: Prefix) -> Option<Fingerprint> {
+    pub(crate) fn short(&self, range: Prefix) -> Option<Fingerprint> {
         let Some(level) = usize::from(range.depth).checked_sub(1) else { return Some(self.total) };
         let digits = usize::try_from(range.digits).ok()?;
         if u32::from(range.depth) == self.depth {

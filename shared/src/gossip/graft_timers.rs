@@ -43,7 +43,7 @@ const MAX_BACKLOG_DELAY: Duration = Duration::from_secs(1);
 
 /// Graft timers for missing broadcasts, one per source.
 #[derive(Debug)]
-pub struct GraftTimers {
+pub(crate) struct GraftTimers {
     gaps: BTreeMap<Source, Gap>,
     sources_max: usize,
     /// Longest recent delay between a broadcast's announcement and its arrival by eager push.
@@ -54,7 +54,7 @@ pub struct GraftTimers {
 
 /// When to send a graft for missing broadcasts.
 #[derive(Debug, Clone, Copy)]
-pub struct GraftDeadline {
+pub(crate) struct GraftDeadline {
     pub at: Instant,
     /// Whether the broadcasts will arrive only on request. If false, each new announcer restarts the timer.
     pub urgent: bool,
@@ -62,7 +62,7 @@ pub struct GraftDeadline {
 
 /// The missing broadcasts of one source.
 #[derive(Debug)]
-pub struct Gap {
+pub(crate) struct Gap {
     /// A range that covers all the missing broadcasts.
     pub range: IdRange,
     /// Sequence number and announcement time of one broadcast, used to sample the push delay.
@@ -84,29 +84,29 @@ pub struct Gap {
 
 impl GraftTimers {
     /// Creates timers for up to `sources_max` sources. Gaps of further sources are left to anti-entropy.
-    pub fn new(sources_max: usize) -> Self {
+    pub(crate) fn new(sources_max: usize) -> Self {
         Self { gaps: BTreeMap::new(), sources_max, push_delay: DecayingMax::default(), lag: Duration::ZERO }
     }
 
     /// Returns when the next graft is due.
-    pub fn next_wake(&self) -> Option<Instant> {
+    pub(crate) fn next_wake(&self) -> Option<Instant> {
         self.gaps.values().map(|gap| gap.at).min()
     }
 
     /// Sets this node's current scheduling lag.
-    pub fn slowed(&mut self, lag: Duration) {
+    pub(crate) fn slowed(&mut self, lag: Duration) {
         self.lag = lag;
     }
 
     /// Returns how long to wait for an announced broadcast to arrive by eager push. `rto` is the link's round-trip
     /// timeout. Local lag extends the wait because the parent may be equally slow (compare Lifeguard, section III-A).
-    pub fn graft_timeout(&self, rto: Duration, now: Instant) -> Duration {
+    pub(crate) fn graft_timeout(&self, rto: Duration, now: Instant) -> Duration {
         let usual = self.push_delay.largest(now).clamp(MIN_TIMEOUT, MAX_TIMEOUT);
         rto.max(usual) + self.lag * 2
     }
 
     /// Records that `announcer` has a range of broadcasts that this node lacks.
-    pub fn add(&mut self, range: IdRange, announcer: LinkId, deadline: GraftDeadline, now: Instant) {
+    pub(crate) fn add(&mut self, range: IdRange, announcer: LinkId, deadline: GraftDeadline, now: Instant) {
         if self.gaps.len() >= self.sources_max && !self.gaps.contains_key(&range.source) {
             return;
         }
@@ -132,7 +132,7 @@ impl GraftTimers {
 
     /// Samples the delay between a broadcast's announcement and its arrival. Graft responses are ignored because they
     /// do not measure eager push (Karn's algorithm, RFC 6298, section 3).
-    pub fn came(&mut self, link: LinkId, id: MessageId, now: Instant) {
+    pub(crate) fn came(&mut self, link: LinkId, id: MessageId, now: Instant) {
         let Some(gap) = self.gaps.get_mut(&id.source) else { return };
         let answered = gap.last_grafted == Some(link);
         if let Some((_, announced)) = gap.timed.take_if(|(seq, _)| *seq == id.seq)
@@ -143,12 +143,12 @@ impl GraftTimers {
     }
 
     /// Handles a closed link. Gaps that were last requested on it, or would be next, become due immediately.
-    pub fn gone(&mut self, link: LinkId, now: Instant) {
+    pub(crate) fn gone(&mut self, link: LinkId, now: Instant) {
         self.expire_matching(now, |gap| [gap.announcer(), gap.last_grafted].contains(&Some(link)));
     }
 
     /// Makes the gaps that a new parent announced due immediately, since it will not push its earlier broadcasts.
-    pub fn became_parent(&mut self, link: LinkId, now: Instant) {
+    pub(crate) fn became_parent(&mut self, link: LinkId, now: Instant) {
         self.expire_matching(now, |gap| {
             gap.attempts == 0 && gap.announcers.iter().any(|(announcer, _)| *announcer == link)
         });
@@ -161,18 +161,18 @@ impl GraftTimers {
     }
 
     /// Returns the ranges that may contain missing broadcasts.
-    pub fn ranges(&self) -> impl Iterator<Item = IdRange> {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = IdRange> {
         self.gaps.values().map(|gap| gap.range)
     }
 
     /// Removes and returns the ranges of missing broadcasts whose graft timers have expired.
-    pub fn due(&mut self, now: Instant) -> Vec<Gap> {
+    pub(crate) fn due(&mut self, now: Instant) -> Vec<Gap> {
         let due: Vec<Source> = self.gaps.iter().filter(|(_, gap)| gap.at <= now).map(|(source, _)| *source).collect();
         due.into_iter().filter_map(|source| self.gaps.remove(&source)).collect()
     }
 
     /// Restarts the graft timer for a range of missing broadcasts, to expire at `again_at`.
-    pub fn put_back(&mut self, gap: Gap, again_at: Instant) {
+    pub(crate) fn put_back(&mut self, gap: Gap, again_at: Instant) {
         self.gaps.insert(gap.range.source, Gap { at: again_at, ..gap });
     }
 }
@@ -203,7 +203,7 @@ impl Gap {
 
     /// Advances the start of the gap to `first`. Returns whether to postpone the graft, either because the gap is
     /// filling or because this node was stalled and has unread input.
-    pub fn may_wait(&mut self, first: u64, now: Instant) -> bool {
+    pub(crate) fn may_wait(&mut self, first: u64, now: Instant) -> bool {
         if first > self.range.first {
             (self.range.first, self.attempts, self.last_grafted) = (first, 0, None);
             (self.deferred, self.urgent, self.backlog_delay) = (false, false, Duration::ZERO);
@@ -214,7 +214,7 @@ impl Gap {
     }
 
     /// Returns the additional graft delay for a backlog of `missing` broadcasts across all gaps.
-    pub fn extra_wait(&mut self, missing: u64) -> Duration {
+    pub(crate) fn extra_wait(&mut self, missing: u64) -> Duration {
         if self.attempts > 0 || self.urgent {
             return Duration::ZERO;
         }
@@ -225,19 +225,19 @@ impl Gap {
     }
 
     /// Returns the delay before retrying a graft: `wait`, doubled for each earlier attempt.
-    pub fn backed_off(&self, wait: Duration) -> Duration {
+    pub(crate) fn backed_off(&self, wait: Duration) -> Duration {
         let doubled = wait.saturating_mul(1_u32.checked_shl(self.attempts.saturating_sub(1)).unwrap_or(u32::MAX));
         doubled.min(MAX_RTO)
     }
 
     /// Returns the link to the first queued neighbour that announced the missing broadcasts.
-    pub fn announcer(&self) -> Option<LinkId> {
+    pub(crate) fn announcer(&self) -> Option<LinkId> {
         self.announcers.front().map(|(announcer, _)| *announcer)
     }
 
     /// Picks the neighbour to graft among those that have the start of the gap, avoiding the last one tried and
     /// preferring one that already `pushes`. Returns `None` when announcers or attempts are exhausted.
-    pub fn next_announcer(
+    pub(crate) fn next_announcer(
         &mut self,
         is_neighbour: impl Fn(LinkId) -> bool,
         pushes: impl Fn(LinkId) -> bool,

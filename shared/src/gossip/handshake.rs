@@ -16,14 +16,14 @@ use crate::wire::peer::{
     CONTENT, DURABLE, Feature, Hello, Incarnation, MAJOR, MINOR, Mismatch, PeerMessage, Presence, Purpose, SIGNATURES,
 };
 
-pub mod duplicate_identity;
+pub(crate) mod duplicate_identity;
 
 /// Maximum externally observed addresses that a node reports. Enough for two dual-stack networks, with headroom.
 const MAX_OBSERVED_ADDRS: usize = 8;
 
 /// Sends this node's `Hello` and validates those it receives.
 #[derive(Debug)]
-pub struct Handshake {
+pub(crate) struct Handshake {
     cluster: ClusterName,
     /// This node's addresses as observed by peers, if it listens on a wildcard address.
     observed_addrs: BTreeSet<SocketAddr>,
@@ -32,7 +32,7 @@ pub struct Handshake {
 
 /// Classifies the sender of a `Hello`.
 #[derive(Debug, PartialEq, Eq)]
-pub enum HelloSender {
+pub(crate) enum HelloSender {
     /// The sender has an incompatible protocol version or cluster name.
     Unfit(Reason),
     /// A client, which has no listen address.
@@ -48,7 +48,7 @@ pub enum HelloSender {
 
 /// A remote peer, as described by its `Hello`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RemotePeer {
+pub(crate) struct RemotePeer {
     pub peer: PeerId,
     /// The peer's listen address.
     pub addr: SocketAddr,
@@ -59,7 +59,7 @@ pub struct RemotePeer {
 
 /// Which link to keep when a new link may duplicate an existing one to the same peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LinkChoice {
+pub(crate) enum LinkChoice {
     /// Keep the new link, which is the only one to this peer.
     Only,
     /// Keep the new link and close the given one.
@@ -80,13 +80,8 @@ pub enum Turn {
 }
 
 impl Handshake {
-    pub fn new(cluster: ClusterName) -> Self {
+    pub(crate) fn new(cluster: ClusterName) -> Self {
         Self { cluster, observed_addrs: BTreeSet::new(), offers_signatures: false }
-    }
-
-    /// Sends `Hello` on a new link.
-    pub fn introduce_myself(&self, link: LinkId, rt: &mut Runtime) {
-        self.send_hello(link, Vec::new(), rt);
     }
 
     /// Sends `Hello`, with the features that name the node's `fleet`.
@@ -107,7 +102,7 @@ impl Handshake {
     }
 
     /// Validates a `Hello` and classifies its sender. Returns `None` if the link has closed.
-    pub fn greeted(&mut self, link: LinkId, hello: &Hello, rt: &mut Runtime) -> Option<HelloSender> {
+    pub(crate) fn greeted(&mut self, link: LinkId, hello: &Hello, rt: &mut Runtime) -> Option<HelloSender> {
         if let Err(mismatch) = hello.check(self.cluster.as_str()) {
             return Some(HelloSender::Unfit(match mismatch {
                 Mismatch::Major(theirs) => Reason::OtherVersion(theirs),
@@ -141,7 +136,7 @@ impl Handshake {
     }
 
     /// Returns the address at which `remote` can reach this node, if known.
-    pub fn own_addr_for(&self, remote: SocketAddr, rt: &Runtime) -> Option<SocketAddr> {
+    pub(crate) fn own_addr_for(&self, remote: SocketAddr, rt: &Runtime) -> Option<SocketAddr> {
         let listen = rt.me.listen;
         if !listen.ip().is_unspecified() {
             return Some(listen);
@@ -162,7 +157,7 @@ fn features(rt: &Runtime, signatures: bool) -> Vec<Feature> {
 /// Detects a duplicate identity: returns the link and address of a connected peer with the same ID as `sender` but a
 /// different incarnation and address. Emits an event once the conflict has outlasted `detection_time`, the failure
 /// detection time.
-pub fn find_duplicate_identity(
+pub(crate) fn find_duplicate_identity(
     sender: RemotePeer,
     detection_time: Duration,
     rt: &mut Runtime,
@@ -185,7 +180,7 @@ pub fn find_duplicate_identity(
 ///
 /// If each side dialled one, both keep the link dialled by the smaller ID. If one side dialled both, the old link is
 /// kept when the target addresses differ, and presumed dead otherwise.
-pub fn best_link(new: LinkId, peer: PeerId, me: PeerId, links: &Links) -> LinkChoice {
+pub(crate) fn best_link(new: LinkId, peer: PeerId, me: PeerId, links: &Links) -> LinkChoice {
     let Some(old) = links.with(peer) else { return LinkChoice::Only };
     let dialled = |link| links.get(link).is_some_and(|link| link.dialled.is_some());
     let (dialled_old, dialled_new) = (dialled(old), dialled(new));
@@ -267,7 +262,7 @@ mod tests {
     #[test]
     fn accepting_side_sends_hello() {
         let mut rt = runtime();
-        Handshake::new(ClusterName::default()).introduce_myself(LINK, &mut rt);
+        Handshake::new(ClusterName::default()).send_hello(LINK, Vec::new(), &mut rt);
         let sent = rt.sent();
         let [(LINK, PeerMessage::Hello(hello))] = sent.as_slice() else { panic!("{sent:?}") };
         assert_eq!((hello.peer, hello.purpose, hello.listen), (rt.me.peer, Purpose::Answer, Some(rt.me.listen)));

@@ -20,7 +20,7 @@ impl RttEstimator {
     }
 
     /// Returns the smoothed round-trip time, or `None` before the first sample.
-    pub fn usual(&self) -> Option<Duration> {
+    pub(crate) fn usual(&self) -> Option<Duration> {
         self.smoothed.map(|(smooth, _)| smooth)
     }
 
@@ -32,18 +32,18 @@ impl RttEstimator {
 
 /// A running maximum that halves every second, for tracking transient delays.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct DecayingMax {
+pub(crate) struct DecayingMax {
     largest: Duration,
     since: Instant,
 }
 
 impl DecayingMax {
-    pub fn sample(&mut self, sample: Duration, now: Instant) {
+    pub(crate) fn sample(&mut self, sample: Duration, now: Instant) {
         *self = Self { largest: self.largest(now).max(sample), since: now };
     }
 
     /// Returns the maximum, decayed to `now`.
-    pub fn largest(&self, now: Instant) -> Duration {
+    pub(crate) fn largest(&self, now: Instant) -> Duration {
         let seconds = u32::try_from((now - self.since).as_secs()).unwrap_or(u32::MAX);
         self.largest / 2_u32.checked_pow(seconds).unwrap_or(u32::MAX)
     }

@@ -35,7 +35,7 @@ use crate::wire::peer::{Key, Wanted};
 
 /// Maximum legacy peers that a node dials. Each costs a link, and legacy peers form a full mesh among themselves
 /// anyway.
-pub const MAX_LEGACY_PEERS: usize = 16;
+const MAX_LEGACY_PEERS: usize = 16;
 /// Consecutive failures tolerated before a legacy peer is removed: one to two minutes with `Views::redial_lost`. A peer
 /// that recovers dials in again.
 const MAX_FAILURES: u32 = 9;
@@ -51,7 +51,7 @@ const PEER_LIST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The known legacy peers and the data still to be sent to them.
 #[derive(Debug)]
-pub struct LegacyPeers {
+pub(crate) struct LegacyPeers {
     redial: Backoff,
     known: BTreeMap<SocketAddr, LegacyPeer>,
     /// Earliest time of the next dial.
@@ -97,7 +97,7 @@ struct Session {
 }
 
 impl LegacyPeers {
-    pub fn new(redial: Backoff) -> Self {
+    pub(crate) fn new(redial: Backoff) -> Self {
         Self {
             redial,
             known: BTreeMap::new(),
@@ -113,7 +113,7 @@ impl LegacyPeers {
 
     /// Adds a presumed legacy peer and returns whether it was accepted. A full table must evict a failing peer first,
     /// but configured seeds (`is_seed`) are always accepted.
-    pub fn learn(&mut self, addr: SocketAddr, is_seed: bool, now: Instant) -> bool {
+    pub(crate) fn learn(&mut self, addr: SocketAddr, is_seed: bool, now: Instant) -> bool {
         if let Some(known) = self.known.get_mut(&addr) {
             known.is_seed |= is_seed;
             known.not_before = known.not_before.min(now + LIVE_REDIAL_DELAY);
@@ -133,17 +133,17 @@ impl LegacyPeers {
         evicted.is_some_and(|evicted| self.known.remove(&evicted).is_some())
     }
 
-    pub fn knows(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn knows(&self, addr: &SocketAddr) -> bool {
         self.known.contains_key(addr)
     }
 
     /// Removes an address that is not a legacy peer after all. Returns whether it was a configured seed.
-    pub fn forget(&mut self, addr: &SocketAddr) -> bool {
+    pub(crate) fn forget(&mut self, addr: &SocketAddr) -> bool {
         self.known.remove(addr).is_some_and(|known| known.is_seed)
     }
 
     /// Returns the next address that is due and marks it as being dialled.
-    pub fn poll_dial(&mut self, now: Instant) -> Option<SocketAddr> {
+    fn poll_dial(&mut self, now: Instant) -> Option<SocketAddr> {
         if now < self.dial_at {
             return None;
         }
@@ -154,12 +154,12 @@ impl LegacyPeers {
         Some(*addr)
     }
 
-    pub fn is_dialling(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn is_dialling(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|known| matches!(known.state, DialState::Dialling))
     }
 
     /// Confirms a dialled address as a legacy peer and schedules sending it the full state.
-    pub fn linked(&mut self, addr: SocketAddr, link: LinkId, now: Instant) {
+    pub(crate) fn linked(&mut self, addr: SocketAddr, link: LinkId, now: Instant) {
         let Some(known) = self.known.get_mut(&addr) else { return };
         let session = Session { link, since: now, next: Some(Key(0)), congested: false, missed: false };
         known.state = DialState::Linked(session);
@@ -168,7 +168,7 @@ impl LegacyPeers {
 
     /// Handles a closed outbound link, or a failed dial if `link` is `None`. Schedules a redial, or removes the peer
     /// after too many failures.
-    pub fn lost(&mut self, addr: SocketAddr, link: Option<LinkId>, now: Instant, rng: &mut Rng) {
+    pub(crate) fn lost(&mut self, addr: SocketAddr, link: Option<LinkId>, now: Instant, rng: &mut Rng) {
         let Some(known) = self.known.get_mut(&addr) else { return };
         match &known.state {
             DialState::Linked(session) if Some(session.link) != link => return,
@@ -184,7 +184,7 @@ impl LegacyPeers {
     }
 
     /// Returns when the next dial, peer list check or catalogue page is due.
-    pub fn next_wake(&self) -> Option<Instant> {
+    pub(crate) fn next_wake(&self) -> Option<Instant> {
         let idle = self.known.values().filter(|known| matches!(known.state, DialState::Idle));
         let dial_at = idle.map(|known| known.not_before.max(self.dial_at)).min();
         let peers_at = self.sessions().next().map(|_| self.peers_at);
@@ -193,50 +193,50 @@ impl LegacyPeers {
     }
 
     /// Advances the Lamport clock past a received timestamp.
-    pub fn heard(&mut self, ts: u64) {
+    pub(crate) fn heard(&mut self, ts: u64) {
         self.clock = self.clock.max(ts).saturating_add(1);
     }
 
     /// Advances the Lamport clock and returns the timestamp for an outgoing line.
-    pub fn stamp(&mut self) -> u64 {
+    pub(crate) fn stamp(&mut self) -> u64 {
         self.clock = self.clock.saturating_add(1);
         self.clock
     }
 
     /// Queues an applied update for the connected legacy peers.
-    pub fn changed(&mut self, file: &FileId, version: Version) {
+    pub(crate) fn changed(&mut self, file: &FileId, version: Version) {
         if self.sessions().next().is_some() {
             self.changes.push((file.clone(), version));
         }
     }
 
     /// Takes the queued updates and returns them with the links to send them on, skipping the peer at `except`.
-    pub fn poll_changes(&mut self, except: Option<SocketAddr>) -> (Vec<LinkId>, Vec<(FileId, Version)>) {
+    fn poll_changes(&mut self, except: Option<SocketAddr>) -> (Vec<LinkId>, Vec<(FileId, Version)>) {
         let changes = std::mem::take(&mut self.changes);
         let links = if changes.is_empty() { Vec::new() } else { self.poll_ready(except) };
         (links, changes)
     }
 
     /// Returns a link that is ready for a catalogue page, and the page's first key.
-    pub fn poll_state(&self) -> Option<(LinkId, Key)> {
+    fn poll_state(&self) -> Option<(LinkId, Key)> {
         self.sessions().filter(|session| session.has_more()).find_map(|session| Some((session.link, session.next?)))
     }
 
     /// Records that a catalogue page was sent on `link`. The page that starts at `next` follows once the driver has
     /// written this one.
-    pub fn told_state(&mut self, link: LinkId, next: Option<Key>, now: Instant) {
+    fn told_state(&mut self, link: LinkId, next: Option<Key>, now: Instant) {
         self.state_at = now;
         if let Some(session) = self.session_mut(link) {
             session.next = next;
         }
     }
 
-    pub fn are_peers_due(&self, now: Instant) -> bool {
+    fn are_peers_due(&self, now: Instant) -> bool {
         now >= self.peers_at && self.sessions().next().is_some()
     }
 
     /// Returns the links on which to send `peers`, or none if the list is unchanged.
-    pub fn poll_peers(&mut self, now: Instant, peers: &[SocketAddr]) -> Vec<LinkId> {
+    fn poll_peers(&mut self, now: Instant, peers: &[SocketAddr]) -> Vec<LinkId> {
         self.peers_at = now + PEER_LIST_INTERVAL;
         if self.peers == peers {
             return Vec::new();
@@ -264,14 +264,14 @@ impl LegacyPeers {
     }
 
     /// Suspends sending on a link whose send queue is full.
-    pub fn congested(&mut self, link: LinkId) {
+    pub(crate) fn congested(&mut self, link: LinkId) {
         if let Some(session) = self.session_mut(link) {
             session.congested = true;
         }
     }
 
     /// Resumes sending after congestion. Restarts the full state transfer if a change was skipped.
-    pub fn drained(&mut self, link: LinkId, now: Instant) {
+    pub(crate) fn drained(&mut self, link: LinkId, now: Instant) {
         self.state_at = now;
         if let Some(session) = self.session_mut(link) {
             session.congested = false;
@@ -283,7 +283,12 @@ impl LegacyPeers {
 
     /// Dials the legacy peers that are due, and sends pending updates, peer lists and catalogue pages. `known` supplies
     /// the peer addresses to advertise.
-    pub fn tend(&mut self, known: impl Fn(&Runtime) -> Vec<SocketAddr>, catalogue: &Catalogue, rt: &mut Runtime) {
+    pub(crate) fn tend(
+        &mut self,
+        known: impl Fn(&Runtime) -> Vec<SocketAddr>,
+        catalogue: &Catalogue,
+        rt: &mut Runtime,
+    ) {
         if rt.leaving {
             return;
         }
@@ -302,7 +307,7 @@ impl LegacyPeers {
     }
 
     /// Sends the queued updates to all legacy peers other than `except`.
-    pub fn tell_changes(&mut self, except: Option<SocketAddr>, rt: &mut Runtime) {
+    pub(crate) fn tell_changes(&mut self, except: Option<SocketAddr>, rt: &mut Runtime) {
         let (links, changes) = self.poll_changes(except);
         let events = changes.into_iter().map(|(file, version)| LineMessage::Event { file, version });
         self.send(links, events, rt);
@@ -326,7 +331,7 @@ impl LegacyPeers {
     }
 
     /// Sends a legacy hello that advertises `own`, if legacy peers can dial that address.
-    pub fn introduce_myself(&mut self, link: LinkId, own: Option<SocketAddr>, rt: &mut Runtime) {
+    pub(crate) fn introduce_myself(&mut self, link: LinkId, own: Option<SocketAddr>, rt: &mut Runtime) {
         self.send(vec![link], own.filter(is_legacy_dialable).map(|from| LineMessage::Hello { from }), rt);
     }
 
@@ -341,12 +346,12 @@ impl LegacyPeers {
     }
 
     /// Returns the number of lines that have failed to parse.
-    pub fn lines_not_understood(&self) -> u64 {
+    pub(crate) fn lines_not_understood(&self) -> u64 {
         self.not_understood
     }
 
     /// Counts and reports a line from `remote` that failed to parse.
-    pub fn not_understood(&mut self, remote: SocketAddr, reason: String, rt: &mut Runtime) {
+    pub(crate) fn not_understood(&mut self, remote: SocketAddr, reason: String, rt: &mut Runtime) {
         self.not_understood += 1;
         rt.event(NodeEvent::NotUnderstood { remote, reason, lines: self.not_understood });
     }

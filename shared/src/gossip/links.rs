@@ -94,7 +94,7 @@ pub enum Role {
 }
 
 impl Link {
-    pub fn dialled_addr(&self) -> Option<SocketAddr> {
+    pub(crate) fn dialled_addr(&self) -> Option<SocketAddr> {
         self.dialled.map(|dialled| dialled.addr)
     }
 
@@ -105,7 +105,7 @@ impl Link {
 
     /// Returns the address that the initiating side dialled, if known. Concurrent links to one peer with different
     /// targets mean that the dialled side has several addresses.
-    pub fn target(&self) -> Option<SocketAddr> {
+    pub(crate) fn target(&self) -> Option<SocketAddr> {
         self.dialled_addr().or(self.sees)
     }
 }
@@ -161,7 +161,7 @@ impl Links {
     }
 
     /// Whether another link from `remote` would exceed the total or per-IP limit.
-    pub fn are_too_many(&self, remote: SocketAddr) -> bool {
+    pub(crate) fn are_too_many(&self, remote: SocketAddr) -> bool {
         let with_ip = || self.open.values().filter(|link| link.remote.ip() == remote.ip()).count();
         self.open.len() >= self.limits.links || !remote.ip().is_loopback() && with_ip() >= self.limits.links_per_ip
     }
@@ -195,19 +195,19 @@ impl Links {
     }
 
     /// Returns a link for modification. Use [`Links::identify`] to change its role.
-    pub fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
+    pub(crate) fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
         self.open.get_mut(&id)
     }
 
     /// Records an incoming message in the link's failure detector and applies the rate limit.
-    pub fn heard(&mut self, id: LinkId, now: Instant) -> Admission {
+    pub(crate) fn heard(&mut self, id: LinkId, now: Instant) -> Admission {
         let Some(link) = self.open.get_mut(&id) else { return Admission::Closed };
         link.detector.heard(now);
         if link.quota.take(now, &self.limits) { Admission::Admitted } else { Admission::TooMany }
     }
 
     /// Sets a link's role. Any earlier link to the same peer must already be closed.
-    pub fn identify(&mut self, id: LinkId, role: Role) {
+    pub(crate) fn identify(&mut self, id: LinkId, role: Role) {
         if let Some(link) = self.open.get_mut(&id) {
             self.active -= usize::from(link.role.is_neighbour());
             self.active += usize::from(role.is_neighbour());
@@ -218,7 +218,7 @@ impl Links {
         }
     }
 
-    pub fn close(&mut self, id: LinkId) -> Option<Link> {
+    pub(crate) fn close(&mut self, id: LinkId) -> Option<Link> {
         let link = self.open.remove(&id)?;
         self.active -= usize::from(link.role.is_neighbour());
         if let Some((peer, _)) = link.role.peer()
@@ -234,7 +234,7 @@ impl Links {
     }
 
     /// Iterates over the active view.
-    pub fn neighbours(&self) -> impl Iterator<Item = Neighbour> {
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = Neighbour> {
         self.peers.values().filter_map(|id| match self.open.get(id)?.role {
             Role::Neighbour { peer, addr } => Some(Neighbour { link: *id, peer, addr }),
             Role::Stranger | Role::Asked { .. } | Role::Client | Role::Expected { .. } | Role::Original { .. } => None,
@@ -245,12 +245,12 @@ impl Links {
         self.neighbours().map(|neighbour| neighbour.link).collect()
     }
 
-    pub fn neighbours_but(&self, link: LinkId) -> Vec<LinkId> {
+    pub(crate) fn neighbours_but(&self, link: LinkId) -> Vec<LinkId> {
         self.neighbours().map(|neighbour| neighbour.link).filter(|id| *id != link).collect()
     }
 
     /// The size of the active view.
-    pub fn active(&self) -> usize {
+    pub(crate) fn active(&self) -> usize {
         self.active
     }
 
@@ -263,7 +263,7 @@ impl Links {
     }
 
     /// Extends every link's timeouts by `pause`, during which this node was stalled and could not receive.
-    pub fn discount(&mut self, pause: Duration) {
+    pub(crate) fn discount(&mut self, pause: Duration) {
         for link in self.open.values_mut() {
             link.detector.discount(pause);
             link.opened = link.opened + pause;

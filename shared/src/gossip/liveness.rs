@@ -14,7 +14,7 @@ use crate::ids::PeerId;
 use crate::time::Instant;
 use crate::wire::peer::{Fingerprint, Partner, PeerMessage};
 
-pub mod local_health;
+pub(crate) mod local_health;
 
 /// Runs heartbeats and handshake timeouts for a node's links.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl Liveness {
 
     /// Measures how late the node woke after `planned` and extends link timeouts to match, so that a local stall does
     /// not make neighbours look dead.
-    pub fn woken(&mut self, planned: Instant, rt: &mut Runtime) {
+    pub(crate) fn woken(&mut self, planned: Instant, rt: &mut Runtime) {
         let late = rt.now - planned;
         if late > LAG_TOLERANCE {
             self.health.woken(planned, rt.now);
@@ -47,17 +47,17 @@ impl Liveness {
     }
 
     /// Returns this node's recent scheduling lag, which timeouts must allow for.
-    pub fn slowness(&self, now: Instant) -> Duration {
+    pub(crate) fn slowness(&self, now: Instant) -> Duration {
         self.health.slowness(now)
     }
 
     /// Returns the fraction of its uptime that this node was stalled, in thousandths.
-    pub fn load(&self, now: Instant) -> u16 {
+    pub(crate) fn load(&self, now: Instant) -> u16 {
         self.health.load(now)
     }
 
     /// Returns how long a low-latency link stays open after an unanswered ping.
-    pub fn longest_silence(&self) -> Duration {
+    pub(crate) fn longest_silence(&self) -> Duration {
         self.config.probe_timeout + suspicion_timeout(self.config.probe_timeout, &self.config)
     }
 
@@ -67,7 +67,7 @@ impl Liveness {
     }
 
     /// Schedules the idle timeout of an inbound link from a legacy peer, which should send its state every 2 s.
-    pub fn opened_by_original(&self, rt: &mut Runtime) {
+    pub(crate) fn opened_by_original(&self, rt: &mut Runtime) {
         rt.deadlines.hasten(Deadline::Links, rt.now + self.config.idle_ping);
     }
 
@@ -163,20 +163,20 @@ pub fn measure(rt: &mut Runtime) {
 
 /// Handles a broadcast suspicion by pinging `peer` if it is linked. Unlike in SWIM (section 4.2), a suspicion is only a
 /// hint, so a false one is harmless and needs no refutation.
-pub fn on_suspicion(peer: PeerId, rt: &mut Runtime) {
+pub(crate) fn on_suspicion(peer: PeerId, rt: &mut Runtime) {
     if let Some(link) = rt.links.with(peer) {
         probe(link, rt);
     }
 }
 
-pub fn on_ping(link: LinkId, nonce: u32, partner: Partner, catalogue: Fingerprint, rt: &mut Runtime) {
+pub(crate) fn on_ping(link: LinkId, nonce: u32, partner: Partner, catalogue: Fingerprint, rt: &mut Runtime) {
     store_partner_status(link, partner, rt);
     let partner = local_partner_status(link, rt);
     rt.answer(link, PeerMessage::Pong { nonce, catalogue, partner });
 }
 
 /// Handles a `Pong` and returns the link's updated round-trip timeout.
-pub fn on_pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Option<Duration> {
+pub(crate) fn on_pong(link: LinkId, nonce: u32, partner: Partner, rt: &mut Runtime) -> Option<Duration> {
     store_partner_status(link, partner, rt);
     let link = rt.links.get_mut(link)?;
     link.detector.answered(nonce, rt.now);

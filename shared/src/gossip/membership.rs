@@ -33,10 +33,10 @@ use crate::time::Instant;
 use crate::wire::peer::{PeerMessage, Purpose};
 
 pub mod active_view;
-pub mod address_book;
-pub mod dial_policy;
-pub mod seed_hosts;
-pub mod shuffle_walks;
+mod address_book;
+pub(crate) mod dial_policy;
+mod seed_hosts;
+mod shuffle_walks;
 
 /// How long a node may have no neighbours before it reports isolation. Joins take about a second, restarts a few.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ impl Membership {
     }
 
     /// Records that the peer on `link` entered the active view.
-    pub fn linked(&mut self, link: LinkId, rt: &mut Runtime) {
+    pub(crate) fn linked(&mut self, link: LinkId, rt: &mut Runtime) {
         let Some(Link { role, content, .. }) = rt.links.get(link) else { return };
         let (&Role::Neighbour { peer, addr }, content) = (role, *content) else { return };
         let dialled = rt.links.get(link).and_then(Link::dialled_addr);
@@ -71,7 +71,7 @@ impl Membership {
     }
 
     /// Updates the address book after a link closes, and seeks a replacement if it led to a neighbour.
-    pub fn closed(&mut self, link: &Link, reason: Reason, close_kind: CloseKind, rt: &mut Runtime) {
+    pub(crate) fn closed(&mut self, link: &Link, reason: Reason, close_kind: CloseKind, rt: &mut Runtime) {
         let announced = link.role.peer().map(|(_, addr)| addr);
         let dialled = link.dialled_addr().filter(|dialled| Some(*dialled) != announced);
         if link.dialled.is_some() && !matches!(link.role, Role::Neighbour { .. }) {
@@ -97,7 +97,7 @@ impl Membership {
     }
 
     /// Emits [`NodeEvent::Alone`] if the node knows peer addresses but has no neighbours.
-    pub fn tell_that_i_am_alone(&self, rt: &mut Runtime) {
+    pub(crate) fn tell_that_i_am_alone(&self, rt: &mut Runtime) {
         let Some(since) = self.isolated_since.filter(|_| !rt.leaving) else { return };
         rt.deadlines.set(Deadline::Alone, rt.now + ISOLATION_TIMEOUT);
         if !self.contacts.is_empty() {
@@ -108,7 +108,7 @@ impl Membership {
     // Joins (section 4.2)
 
     /// Whether to admit `peer`, which dialled with `purpose`, to the active view.
-    pub fn takes(&self, purpose: Purpose, peer: PeerId, census: &Census, rt: &Runtime) -> bool {
+    pub(crate) fn takes(&self, purpose: Purpose, peer: PeerId, census: &Census, rt: &Runtime) -> bool {
         active_view::admits(purpose, rt.links.active(), &self.config, || match census.is_on() {
             false => Reachability::Unknown,
             true if census.overlay_of(rt.me.peer).contains(&peer) => Reachability::Mine,
@@ -117,12 +117,12 @@ impl Membership {
     }
 
     /// Returns the neighbour to evict if admitting `newcomer` overfilled the active view.
-    pub fn whom_to_drop(&self, newcomer: (LinkId, Purpose), tree: &Tree, rt: &mut Runtime) -> Option<LinkId> {
+    pub(crate) fn whom_to_drop(&self, newcomer: (LinkId, Purpose), tree: &Tree, rt: &mut Runtime) -> Option<LinkId> {
         active_view::select_eviction(newcomer, &rt.links, &self.config, |link| tree.uses(link), &mut rt.rng)
     }
 
     /// Samples the active and passive views for addresses to include in `Welcome`.
-    pub fn others_for_neighbour(&self, rt: &mut Runtime) -> Vec<SocketAddr> {
+    pub(crate) fn others_for_neighbour(&self, rt: &mut Runtime) -> Vec<SocketAddr> {
         let Shuffle { active, passive, .. } = self.config.shuffle;
         let mut others: Vec<SocketAddr> = rt.links.neighbours().map(|neighbour| neighbour.addr).collect();
         others.extend(self.contacts.book().sample(passive, &mut rt.rng));
@@ -130,18 +130,18 @@ impl Membership {
     }
 
     /// Samples the passive view for addresses to include in `Goodbye`.
-    pub fn others_for_stranger(&self, rt: &mut Runtime) -> Vec<SocketAddr> {
+    pub(crate) fn others_for_stranger(&self, rt: &mut Runtime) -> Vec<SocketAddr> {
         if rt.leaving { Vec::new() } else { self.contacts.book().sample(self.config.shuffle.passive, &mut rt.rng) }
     }
 
     /// Sends `ForwardJoin` for a joining peer to all other neighbours.
-    pub fn announce_newcomer(&self, newcomer: LinkId, addr: SocketAddr, rt: &mut Runtime) {
+    pub(crate) fn announce_newcomer(&self, newcomer: LinkId, addr: SocketAddr, rt: &mut Runtime) {
         let others = rt.links.neighbours_but(newcomer);
         rt.send(others, PeerMessage::ForwardJoin { addr, ttl: self.config.join_walk });
     }
 
     /// Handles `ForwardJoin`: forwards it, or dials the joining peer if the walk ends here.
-    pub fn forward_join(
+    pub(crate) fn forward_join(
         &mut self,
         from: LinkId,
         (addr, ttl): (SocketAddr, u8),
@@ -170,7 +170,7 @@ impl Membership {
     // Shuffles (section 4.4)
 
     /// Starts a shuffle, which exchanges addresses with the peer at the end of a random walk.
-    pub fn shuffle(&mut self, rt: &mut Runtime) {
+    pub(crate) fn shuffle(&mut self, rt: &mut Runtime) {
         let Shuffle { walk: ttl, active, passive, every, soon } = self.config.shuffle;
         let delay = every.delay(self.walks.doublings(soon), &mut rt.rng);
         rt.deadlines.set(Deadline::Shuffle, rt.now + delay);
@@ -184,7 +184,7 @@ impl Membership {
     }
 
     /// Handles `Shuffle`: forwards it, or replies if the walk ends here.
-    pub fn shuffled(
+    pub(crate) fn shuffled(
         &mut self,
         from: LinkId,
         (walk, ttl): (u64, u8),
@@ -205,7 +205,13 @@ impl Membership {
     }
 
     /// Handles `ShuffleReply`: relays it towards the initiator, or learns its addresses if this node is the initiator.
-    pub fn shuffle_replied(&mut self, walk: u64, addrs: Vec<SocketAddr>, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+    pub(crate) fn shuffle_replied(
+        &mut self,
+        walk: u64,
+        addrs: Vec<SocketAddr>,
+        legacy_peers: &LegacyPeers,
+        rt: &mut Runtime,
+    ) {
         match self.walks.back(walk) {
             Some(ReturnPath::To(back)) => rt.send(vec![back], PeerMessage::ShuffleReply { walk, addrs }),
             Some(ReturnPath::Here) => self.contacts.learn(addrs, legacy_peers, rt),

@@ -170,7 +170,7 @@ impl Node {
     }
 
     /// Returns the links on which this node eagerly pushes broadcasts.
-    pub fn eager(&self) -> impl Iterator<Item = LinkId> {
+    pub(crate) fn eager(&self) -> impl Iterator<Item = LinkId> {
         self.tree.eager()
     }
 

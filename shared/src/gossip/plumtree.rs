@@ -69,7 +69,7 @@ impl Tree {
         pop_and_rewind(&mut self.outgoing)
     }
 
-    pub fn outgoing_count(&self) -> usize {
+    pub(crate) fn outgoing_count(&self) -> usize {
         self.outgoing.len()
     }
 
@@ -85,7 +85,7 @@ impl Tree {
     }
 
     /// Whether `link` is part of the broadcast tree: it uses eager push in at least one direction.
-    pub fn uses(&self, link: LinkId) -> bool {
+    pub(crate) fn uses(&self, link: LinkId) -> bool {
         self.branches.get(&link).is_some_and(|branch| branch.is_outbound_eager() || branch.is_inbound_eager())
     }
 
@@ -121,14 +121,14 @@ impl Tree {
     }
 
     /// Suspends broadcasts on `link` until [`Tree::drained`].
-    pub fn congested(&mut self, link: LinkId) {
+    pub(crate) fn congested(&mut self, link: LinkId) {
         if let Some(branch) = self.branches.get_mut(&link) {
             branch.congested();
         }
     }
 
     /// Resumes broadcasts on `link`. Returns the number withheld, which the caller must deliver by reconciliation.
-    pub fn drained(&mut self, link: LinkId) -> u64 {
+    pub(crate) fn drained(&mut self, link: LinkId) -> u64 {
         self.branches.get_mut(&link).map_or(0, Branch::drained)
     }
 

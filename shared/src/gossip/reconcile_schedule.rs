@@ -31,7 +31,7 @@ struct Difference {
 impl ReconcileSchedule {
     /// Records the start of a reconciliation and returns `None`. If the previous one started less than `min_interval`
     /// ago, defers this one and returns its start time.
-    pub fn begin(&mut self, now: Instant, min_interval: Duration) -> Option<Instant> {
+    pub(crate) fn begin(&mut self, now: Instant, min_interval: Duration) -> Option<Instant> {
         let later = self.last.map(|last| last + min_interval).filter(|later| now < *later);
         self.deferred = later.is_some();
         if later.is_none() {
@@ -41,23 +41,29 @@ impl ReconcileSchedule {
     }
 
     /// Whether a deferred reconciliation is waiting to start.
-    pub fn is_planned(&self) -> bool {
+    pub(crate) fn is_planned(&self) -> bool {
         self.deferred
     }
 
     /// Whether both fingerprints have ever been equal.
-    pub fn has_matched(&self) -> bool {
+    pub(crate) fn has_matched(&self) -> bool {
         self.has_matched
     }
 
     /// Clears the recorded fingerprint mismatch.
-    pub fn is_settled(&mut self) {
+    pub(crate) fn is_settled(&mut self) {
         self.difference = None;
     }
 
     /// Records both catalogue fingerprints and returns whether to reconcile. Broadcasts in flight cause brief
     /// mismatches, so a mismatch must be stable and `grace_period` old, or have lasted 30 seconds.
-    pub fn differs(&mut self, mine: Fingerprint, theirs: Fingerprint, now: Instant, grace_period: Duration) -> bool {
+    pub(crate) fn differs(
+        &mut self,
+        mine: Fingerprint,
+        theirs: Fingerprint,
+        now: Instant,
+        grace_period: Duration,
+    ) -> bool {
         if mine == theirs {
             (self.difference, self.has_matched) = (None, true);
             return false;

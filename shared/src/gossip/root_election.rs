@@ -25,7 +25,7 @@ const TAKEOVER_LEAD: u32 = 16;
 
 /// The incoming link and hop count of a broadcast.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Arrival {
+pub(crate) struct Arrival {
     pub id: MessageId,
     /// The incoming link, or `None` for this node's own broadcasts.
     pub link: Option<LinkId>,
@@ -34,7 +34,7 @@ pub struct Arrival {
 
 /// A node's local view of which source is the root of the broadcast tree.
 #[derive(Debug)]
-pub struct RootElection {
+pub(crate) struct RootElection {
     own: Source,
     /// The newest broadcast from the root of the broadcast tree, and when that peer was last active.
     chosen: Option<(Arrival, Instant)>,
@@ -50,27 +50,27 @@ pub struct RootElection {
 
 impl RootElection {
     /// Creates an election with no root yet. `beacon` sets the interval between beacons.
-    pub fn new(own: Source, beacon: Backoff) -> Self {
+    pub(crate) fn new(own: Source, beacon: Backoff) -> Self {
         let (chosen, leader, lead) = (None, None, 0);
         Self { own, chosen, leader, lead, beacon, last_published: Instant::START, beacon_at: None, beacons: 0 }
     }
 
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.chosen.is_none()
     }
 
     /// Whether `source` is the current root of the broadcast tree.
-    pub fn is(&self, source: Source) -> bool {
+    pub(crate) fn is(&self, source: Source) -> bool {
         self.chosen.is_some_and(|(newest, _)| newest.id.source == source)
     }
 
     /// Returns the incoming link and hop count of the newest broadcast from the tree's root.
-    pub fn newest(&self) -> Option<Arrival> {
+    pub(crate) fn newest(&self) -> Option<Arrival> {
         self.chosen.map(|(newest, _)| newest)
     }
 
     /// Updates the root election with a broadcast. A beacon means that its source considers itself the root.
-    pub fn heard(&mut self, arrival: Arrival, payload: &Payload, now: Instant, rng: &mut Rng) {
+    pub(crate) fn heard(&mut self, arrival: Arrival, payload: &Payload, now: Instant, rng: &mut Rng) {
         let (source, beacon) = (arrival.id.source, matches!(payload, Payload::Beacon));
         if !beacon {
             self.count(source);
@@ -96,12 +96,12 @@ impl RootElection {
     }
 
     /// Returns when this node must next send a beacon, the empty broadcast that identifies the tree's root.
-    pub fn next_wake(&self) -> Option<Instant> {
+    pub(crate) fn next_wake(&self) -> Option<Instant> {
         self.beacon_at
     }
 
     /// Returns whether this node is the root and must send a beacon now. Clears the expired timer.
-    pub fn beacon_due(&mut self, now: Instant) -> bool {
+    pub(crate) fn beacon_due(&mut self, now: Instant) -> bool {
         let due = self.beacon_at.take_if(|at| *at <= now).is_some() && self.is(self.own);
         self.beacons = self.beacons.saturating_add(u32::from(due));
         due

@@ -54,18 +54,18 @@ impl Runtime {
     }
 
     /// Returns the current Unix time in milliseconds.
-    pub fn wall_ms(&self) -> u64 {
+    pub(crate) fn wall_ms(&self) -> u64 {
         let (read_at, wall_ms) = self.wall;
         wall_ms.saturating_add(millis(self.now - read_at))
     }
 
     /// Resynchronises with the system clock, which may have been adjusted.
-    pub fn set_wall(&mut self, wall_ms: u64) {
+    pub(crate) fn set_wall(&mut self, wall_ms: u64) {
         self.wall = (self.now, wall_ms);
     }
 
     /// Queues `message` on each link in `to`, rewriting loopback addresses for recipients on other machines.
-    pub fn send(&mut self, to: Vec<LinkId>, message: PeerMessage) {
+    pub(crate) fn send(&mut self, to: Vec<LinkId>, message: PeerMessage) {
         if to.is_empty() {
             return;
         }
@@ -90,7 +90,7 @@ impl Runtime {
     }
 
     /// Queues a response. Unlike [`Runtime::send`], this does not make the failure detector expect traffic in return.
-    pub fn answer(&mut self, link: LinkId, message: PeerMessage) {
+    pub(crate) fn answer(&mut self, link: LinkId, message: PeerMessage) {
         self.push(Output::Send { to: vec![link], message });
     }
 
@@ -107,7 +107,7 @@ impl Runtime {
     }
 
     /// Returns the number of queued outputs.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.outputs.len()
     }
 }

@@ -13,7 +13,7 @@ const MAX_BACKFILL: u64 = 64;
 const EVICTION_DIVISOR: usize = 4;
 
 #[derive(Debug)]
-pub struct SequenceTracker {
+pub(crate) struct SequenceTracker {
     known: BTreeMap<Source, SourceState>,
     sources_max: usize,
     gaps_max: usize,
@@ -33,12 +33,12 @@ struct SourceState {
 type Runs = BTreeMap<u64, u64>;
 
 impl SequenceTracker {
-    pub fn new(sources_max: usize, gaps_max: usize) -> Self {
+    pub(crate) fn new(sources_max: usize, gaps_max: usize) -> Self {
         Self { known: BTreeMap::new(), sources_max, gaps_max }
     }
 
     /// Records a received broadcast. Returns false if it is a duplicate.
-    pub fn note(&mut self, id: MessageId, now: Instant) -> bool {
+    pub(crate) fn note(&mut self, id: MessageId, now: Instant) -> bool {
         if !self.known.contains_key(&id.source) {
             self.evict_if_full();
             self.known.insert(
@@ -55,7 +55,7 @@ impl SequenceTracker {
     }
 
     /// Stops waiting for missing broadcasts up to the end of `range`, leaving them to anti-entropy.
-    pub fn give_up(&mut self, range: IdRange) {
+    pub(crate) fn give_up(&mut self, range: IdRange) {
         if let Some(state) = self.known.get_mut(&range.source) {
             state.contiguous_to = state.contiguous_to.max(range.last);
             state.advance_prefix();
@@ -63,7 +63,7 @@ impl SequenceTracker {
     }
 
     /// Returns the subranges of `range` that have not been received.
-    pub fn missing(&self, range: IdRange) -> Vec<IdRange> {
+    pub(crate) fn missing(&self, range: IdRange) -> Vec<IdRange> {
         let IdRange { source, first, last } = range;
         let Some(state) = self.known.get(&source) else {
             let first = if last <= MAX_BACKFILL { first } else { first.max(last - MAX_BACKFILL + 1) };
@@ -88,7 +88,7 @@ impl SequenceTracker {
         missing
     }
 
-    pub fn count_missing(&self, range: IdRange) -> u64 {
+    pub(crate) fn count_missing(&self, range: IdRange) -> u64 {
         self.missing(range)
             .iter()
             .map(|range| (range.last - range.first).saturating_add(1))
@@ -96,7 +96,7 @@ impl SequenceTracker {
     }
 
     /// Counts the broadcasts in `range` that were received or abandoned.
-    pub fn received(&self, range: IdRange) -> u64 {
+    pub(crate) fn received(&self, range: IdRange) -> u64 {
         let IdRange { source, first, last } = range;
         let Some(state) = self.known.get(&source) else { return 0 };
         let count =
@@ -107,7 +107,7 @@ impl SequenceTracker {
     }
 
     /// Makes `range` open-ended if it extends past the newest broadcast received.
-    pub fn open(&self, range: &mut IdRange) {
+    pub(crate) fn open(&self, range: &mut IdRange) {
         let newest = self.known.get(&range.source).map_or(0, SourceState::newest);
         if newest < range.last {
             range.last = u64::MAX;
@@ -115,7 +115,7 @@ impl SequenceTracker {
     }
 
     /// Returns the range from the first missing broadcast to just before `id`, if there is a gap.
-    pub fn gap_before(&self, id: MessageId) -> Option<IdRange> {
+    pub(crate) fn gap_before(&self, id: MessageId) -> Option<IdRange> {
         let state = self.known.get(&id.source)?;
         let first = state.contiguous_to.checked_add(1)?;
         let range = IdRange { source: id.source, first, last: id.seq.checked_sub(1)? };

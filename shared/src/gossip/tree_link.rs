@@ -18,13 +18,13 @@ use crate::wire::peer::MAX_RANGES;
 
 /// Round-trip timeout of a link before its first measurement. Lower than RFC 6298's initial 1 s, because a premature
 /// graft only costs a retransmission.
-pub const INITIAL_RTO: Duration = Duration::from_millis(100);
+pub(crate) const INITIAL_RTO: Duration = Duration::from_millis(100);
 /// Upper bound on a link's round-trip timeout, equal to RFC 6298's initial RTO. An estimate inflated by a burst of
 /// joins is not corrected while the link is idle.
-pub const MAX_RTO: Duration = Duration::from_secs(1);
+pub(crate) const MAX_RTO: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub struct Branch {
+pub(crate) struct Branch {
     /// Whether this node pushes broadcasts to the neighbour. The neighbour sets this with `Graft` and `Prune`.
     outbound_eager: bool,
     /// Whether this node has asked the neighbour for eager push, making the neighbour a parent.
@@ -63,7 +63,7 @@ struct Run {
 
 impl Branch {
     /// Creates the state of a new link: eager in both directions if `in_tree`, otherwise lazy.
-    pub fn new(in_tree: bool) -> Self {
+    pub(crate) fn new(in_tree: bool) -> Self {
         Self {
             outbound_eager: in_tree,
             inbound_eager: in_tree,
@@ -82,56 +82,56 @@ impl Branch {
     }
 
     /// Whether this node eagerly pushes broadcasts to the neighbour.
-    pub fn is_outbound_eager(&self) -> bool {
+    pub(crate) fn is_outbound_eager(&self) -> bool {
         self.outbound_eager
     }
 
     /// Whether the neighbour is a parent, meaning that it eagerly pushes broadcasts to this node.
-    pub fn is_inbound_eager(&self) -> bool {
+    pub(crate) fn is_inbound_eager(&self) -> bool {
         self.inbound_eager
     }
 
     /// Returns the link's round-trip timeout.
-    pub fn wait(&self) -> Duration {
+    pub(crate) fn wait(&self) -> Duration {
         self.wait
     }
 
     /// Updates the round-trip timeout, capped at [`MAX_RTO`].
-    pub fn measured(&mut self, wait: Duration) {
+    pub(crate) fn measured(&mut self, wait: Duration) {
         self.wait = wait.min(MAX_RTO);
     }
 
     /// Adds the link to the broadcast tree by enabling eager push in both directions.
-    pub fn join_the_tree(&mut self) {
+    pub(crate) fn join_the_tree(&mut self) {
         (self.outbound_eager, self.inbound_eager) = (true, true);
     }
 
     /// Whether the neighbour can replace a parent: it is not a parent yet, and its link is not congested.
-    pub fn can_become_parent(&self) -> bool {
+    pub(crate) fn can_become_parent(&self) -> bool {
         !self.inbound_eager && self.withheld.is_none()
     }
 
     /// Marks the neighbour as this node's new parent in the broadcast tree, replacing an earlier one.
-    pub fn become_parent(&mut self) {
+    pub(crate) fn become_parent(&mut self) {
         self.join_the_tree();
         self.becoming_parent = true;
     }
 
     /// Records that this node sent `Prune` to the neighbour.
-    pub fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         (self.inbound_eager, self.becoming_parent) = (false, false);
         self.backoff_step = 0;
     }
 
     /// Handles the neighbour's `Prune` by switching to lazy push.
-    pub fn pruned(&mut self, now: Instant) {
+    pub(crate) fn pruned(&mut self, now: Instant) {
         (self.outbound_eager, self.pruned_at) = (false, Some(now));
         self.backoff_step = 0;
     }
 
     /// Handles the neighbour's `Graft` by switching to eager push. `misses` is true if the graft requests broadcasts.
     /// Returns whether to send a graft back, making the link eager in both directions.
-    pub fn grafted(&mut self, misses: bool, now: Instant) -> bool {
+    pub(crate) fn grafted(&mut self, misses: bool, now: Instant) -> bool {
         self.outbound_eager = true;
         // Broadcasts queued before the graft will not be pushed, so announce them now.
         self.lazy_push_at = self.lazy_push_at.map(|at| at.min(now));
@@ -144,13 +144,13 @@ impl Branch {
     }
 
     /// Records that this node sent a `Graft` for missing broadcasts, which also makes the neighbour a parent.
-    pub fn ask(&mut self, now: Instant) {
+    pub(crate) fn ask(&mut self, now: Instant) {
         (self.inbound_eager, self.backoff_step, self.last_graft) = (true, 0, Some(now));
     }
 
     /// Returns whether to send another `Graft` because the link has been eager only inbound for more than a round trip.
     /// A tree shared by all sources needs both directions.
-    pub fn ask_for_both_ways(&mut self, now: Instant) -> bool {
+    pub(crate) fn ask_for_both_ways(&mut self, now: Instant) -> bool {
         let one_way = self.inbound_eager && !self.outbound_eager && self.rto_elapsed(self.pruned_at, now);
         if one_way {
             self.pruned_at = Some(now);
@@ -160,7 +160,7 @@ impl Branch {
 
     /// Returns whether a duplicate broadcast should trigger a search for a link to prune, which happens at most once
     /// per round trip.
-    pub fn prune_check_due(&mut self, now: Instant) -> bool {
+    pub(crate) fn prune_check_due(&mut self, now: Instant) -> bool {
         let due = self.rto_elapsed(self.last_prune_check, now);
         if due {
             self.last_prune_check = Some(now);
@@ -174,7 +174,7 @@ impl Branch {
     }
 
     /// Suspends pushes and announcements until [`Branch::drained`].
-    pub fn congested(&mut self) {
+    pub(crate) fn congested(&mut self) {
         self.withheld.get_or_insert(0);
         self.lazy_queue.clear();
         self.lazy_push_at = None;
@@ -182,13 +182,20 @@ impl Branch {
     }
 
     /// Resumes sending after congestion. Returns the number of broadcasts withheld.
-    pub fn drained(&mut self) -> u64 {
+    pub(crate) fn drained(&mut self) -> u64 {
         self.withheld.take().unwrap_or(0)
     }
 
     /// Returns whether to push a broadcast on this link. Otherwise queues an announcement or, if the link is congested,
     /// counts the broadcast as withheld.
-    pub fn pass_on(&mut self, id: MessageId, hops: u16, config: &Broadcast, now: Instant, rng: &mut Rng) -> bool {
+    pub(crate) fn pass_on(
+        &mut self,
+        id: MessageId,
+        hops: u16,
+        config: &Broadcast,
+        now: Instant,
+        rng: &mut Rng,
+    ) -> bool {
         if let Some(withheld) = &mut self.withheld {
             *withheld += 1;
             return false;
@@ -217,12 +224,12 @@ impl Branch {
     }
 
     /// Returns when [`Branch::poll_lazy_push`] is next due.
-    pub fn lazy_push_at(&self) -> Option<Instant> {
+    pub(crate) fn lazy_push_at(&self) -> Option<Instant> {
         self.lazy_push_at
     }
 
     /// Takes the announcements that are due, up to the capacity of one `IHave` message.
-    pub fn poll_lazy_push(&mut self, now: Instant) -> Option<Vec<Announced>> {
+    pub(crate) fn poll_lazy_push(&mut self, now: Instant) -> Option<Vec<Announced>> {
         self.lazy_push_at.filter(|at| *at <= now)?;
         let mut all = Vec::new();
         while let Some((source, Run { first, last, hops })) = self.lazy_queue.pop_first() {
@@ -238,13 +245,13 @@ impl Branch {
     }
 
     /// Resets the announcement backoff, because gaps are likely after a topology change.
-    pub fn unsettle(&mut self) {
+    pub(crate) fn unsettle(&mut self) {
         self.backoff_step = 0;
     }
 
     /// Cancels a queued announcement if the neighbour already has its broadcasts. Delivery is ordered, so having `seq`
     /// implies having the earlier ones.
-    pub fn has(&mut self, source: Source, seq: u64) {
+    pub(crate) fn has(&mut self, source: Source, seq: u64) {
         if self.lazy_queue.get(&source).is_some_and(|run| run.last <= seq) {
             self.lazy_queue.remove(&source);
             if self.lazy_queue.is_empty() {
@@ -255,13 +262,13 @@ impl Branch {
     }
 
     /// Records an `IHave` from the neighbour, which completes its takeover as parent.
-    pub fn has_announced(&mut self) {
+    pub(crate) fn has_announced(&mut self) {
         self.becoming_parent = false;
     }
 
     /// Returns how long to wait before requesting a broadcast that this neighbour announced, or `None` if it may still
     /// arrive by eager push.
-    pub fn wait_for_announced(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn wait_for_announced(&self, now: Instant) -> Option<Duration> {
         if self.becoming_parent {
             // Neither parent pushes a broadcast that reached the new one before the graft and the old one after the
             // prune.

@@ -103,7 +103,7 @@ impl Updates {
     }
 
     /// Returns the number of files, excluding deleted ones.
-    pub fn files(&self) -> u32 {
+    pub(crate) fn files(&self) -> u32 {
         self.files
     }
 
@@ -113,29 +113,13 @@ impl Updates {
     }
 
     /// Returns the numbers of new and of already known updates received from neighbours.
-    pub fn received(&self) -> (u64, u64) {
+    pub(crate) fn received(&self) -> (u64, u64) {
         self.received
     }
 
     /// Returns the number of rejected updates by [`Refusal::name`].
-    pub fn rejected(&self) -> &BTreeMap<&'static str, u64> {
+    pub(crate) fn rejected(&self) -> &BTreeMap<&'static str, u64> {
         &self.rejected
-    }
-
-    /// Validates and applies an unsigned update from this node, a client or a legacy peer.
-    pub fn publish(&mut self, update: &Arc<FileUpdate>, rt: &mut Runtime) -> UpdateOutcome {
-        self.merge(Incoming::unsigned(update, None), None, rt)
-    }
-
-    /// Validates and applies an unsigned update from a neighbour. `hops` is `None` if anti-entropy fetched it.
-    pub fn receive(
-        &mut self,
-        from: PeerId,
-        update: &Arc<FileUpdate>,
-        hops: Option<u16>,
-        rt: &mut Runtime,
-    ) -> UpdateOutcome {
-        self.merge(Incoming::unsigned(update, rt.links.with(from)), Some((from, hops)), rt)
     }
 
     /// Validates and applies an update. `via` is the neighbour that sent it, with the hop count of a broadcast.
@@ -201,7 +185,7 @@ impl Updates {
         UpdateOutcome::Refused(reason)
     }
 
-    pub fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> UpdateOutcome {
+    pub(crate) fn reject(&mut self, update: &FileUpdate, refusal: Refusal, rt: &mut Runtime) -> UpdateOutcome {
         count(&mut self.rejected, refusal.name());
         rt.event(NodeEvent::Rejected { file: update.file.clone(), reason: refusal });
         UpdateOutcome::Refused(refusal)
@@ -225,7 +209,7 @@ impl Updates {
     }
 
     /// Whether `wall_ms` (Unix milliseconds) is further ahead of the local clock than the allowed skew.
-    pub fn is_future(&self, wall_ms: u64, rt: &Runtime) -> bool {
+    pub(crate) fn is_future(&self, wall_ms: u64, rt: &Runtime) -> bool {
         wall_ms > rt.wall_ms().saturating_add(millis(self.limits.future))
     }
 
@@ -243,7 +227,7 @@ impl Updates {
     }
 
     /// Whether `update` is old enough that broadcast should have delivered it to every reachable peer.
-    pub fn is_settled(&self, update: &FileUpdate, rt: &Runtime) -> bool {
+    pub(crate) fn is_settled(&self, update: &FileUpdate, rt: &Runtime) -> bool {
         update.stamp.wall_ms().saturating_add(millis(self.settled_after)) < rt.wall_ms()
     }
 
@@ -261,7 +245,7 @@ impl Updates {
     }
 
     /// Responds to a client's `Submit`. Rejections are sent immediately; `Accepted` waits until the update is on disk.
-    pub fn submitted(&mut self, client: LinkId, request: u64, outcome: UpdateOutcome, rt: &mut Runtime) {
+    pub(crate) fn submitted(&mut self, client: LinkId, request: u64, outcome: UpdateOutcome, rt: &mut Runtime) {
         let answer = match outcome {
             UpdateOutcome::Refused(refusal) if refusal.passes() => {
                 PeerMessage::Deferred { request, reason: refusal.to_string() }
@@ -278,7 +262,7 @@ impl Updates {
     }
 
     /// Acknowledges the submissions that were waiting for writes up to `seq`.
-    pub fn on_persisted(&mut self, seq: JournalSeq, rt: &mut Runtime) {
+    pub(crate) fn on_persisted(&mut self, seq: JournalSeq, rt: &mut Runtime) {
         while let Some((client, requests)) = self.journal.poll_persisted(seq) {
             for request in requests {
                 rt.answer(client, PeerMessage::Accepted { request });
@@ -292,7 +276,7 @@ impl Updates {
     }
 }
 
-pub fn clear_clock_skew(rt: &mut Runtime) {
+pub(crate) fn clear_clock_skew(rt: &mut Runtime) {
     rt.deadlines.stop(Deadline::Clocks);
     rt.event(NodeEvent::ClocksAgree);
 }
@@ -315,6 +299,14 @@ mod tests {
         Updates::new(Limits::default(), Duration::from_secs(2), Catalogue::default())
     }
 
+    fn publish(updates: &mut Updates, update: &Arc<FileUpdate>, rt: &mut Runtime) -> UpdateOutcome {
+        updates.merge(Incoming::unsigned(update, None), None, rt)
+    }
+
+    fn receive(updates: &mut Updates, update: &Arc<FileUpdate>, hops: Option<u16>, rt: &mut Runtime) -> UpdateOutcome {
+        updates.merge(Incoming::unsigned(update, None), Some((FROM, hops)), rt)
+    }
+
     /// Returns the file count from each `Applied` event.
     fn counts(rt: &mut Runtime) -> Vec<u32> {
         let count = |output| match output {
@@ -327,10 +319,10 @@ mod tests {
     #[test]
     fn update_is_applied_and_persisted_once() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
-        assert_eq!(updates.publish(&update(2, false), &mut rt), UpdateOutcome::Applied);
+        assert_eq!(publish(&mut updates, &update(2, false), &mut rt), UpdateOutcome::Applied);
         assert!(matches!(rt.outputs().last(), Some(Output::Persist { seq: JournalSeq(1), .. })));
-        assert_eq!(updates.receive(FROM, &update(2, false), Some(3), &mut rt), UpdateOutcome::Known);
-        assert_eq!(updates.receive(FROM, &update(1, false), None, &mut rt), UpdateOutcome::Known);
+        assert_eq!(receive(&mut updates, &update(2, false), Some(3), &mut rt), UpdateOutcome::Known);
+        assert_eq!(receive(&mut updates, &update(1, false), None, &mut rt), UpdateOutcome::Known);
         assert!(rt.outputs().iter().all(|output| !matches!(output, Output::Persist { .. })));
         assert_eq!(updates.applied(), 1);
     }
@@ -339,7 +331,7 @@ mod tests {
     fn deleted_files_are_not_counted() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
         for (version, deleted) in [(1, false), (2, true), (3, true), (4, false)] {
-            updates.publish(&update(version, deleted), &mut rt);
+            publish(&mut updates, &update(version, deleted), &mut rt);
         }
         assert_eq!(counts(&mut rt), [1, 0, 0, 1]);
     }
@@ -348,7 +340,7 @@ mod tests {
     fn update_over_limit_is_rejected_and_reported() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(0), updates());
         let jump = update(Limits::default().version_step + 1, false);
-        assert_eq!(updates.receive(FROM, &jump, Some(1), &mut rt), UpdateOutcome::Refused(Refusal::VersionJump));
+        assert_eq!(receive(&mut updates, &jump, Some(1), &mut rt), UpdateOutcome::Refused(Refusal::VersionJump));
         assert!(matches!(rt.outputs().as_slice(), [Output::Event(NodeEvent::Rejected { .. })]));
         assert!(updates.catalogue().is_empty());
     }
@@ -356,7 +348,7 @@ mod tests {
     #[test]
     fn submission_is_acknowledged_once_persisted() {
         let (mut rt, mut updates) = (Runtime::with_neighbours(1), updates());
-        let outcome = updates.publish(&update(1, false), &mut rt);
+        let outcome = publish(&mut updates, &update(1, false), &mut rt);
         updates.submitted(CLIENT, 5, outcome, &mut rt);
         assert_eq!(rt.sent(), []);
         updates.on_persisted(JournalSeq(1), &mut rt);

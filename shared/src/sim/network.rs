@@ -57,7 +57,7 @@ impl Connection {
     }
 
     /// Returns the index (0 or 1) of the connection's remote end, as seen from `incarnation`.
-    pub fn peer_end(&self, incarnation: HostIncarnation) -> Option<usize> {
+    pub(crate) fn peer_end(&self, incarnation: HostIncarnation) -> Option<usize> {
         self.ends.iter().position(|end| *end != incarnation)
     }
 
@@ -65,7 +65,7 @@ impl Connection {
     ///
     /// An `ordered` message is never duplicated and never overtakes another, which would be a protocol violation.
     /// `slow` is the extra latency of both hosts.
-    pub fn arrivals(
+    pub(crate) fn arrivals(
         &mut self,
         to: usize,
         (bytes, ordered, slow): (usize, bool, Duration),
@@ -102,7 +102,7 @@ impl Connection {
     }
 
     /// Returns when end `to` observes that the connection closed.
-    pub fn end_arrives(&self, to: usize, now: Instant) -> Instant {
+    pub(crate) fn end_arrives(&self, to: usize, now: Instant) -> Instant {
         self.last_at.get(to).map_or(now, |last_at| (*last_at).max(now + self.latency))
     }
 }
@@ -121,12 +121,12 @@ impl Connections {
         self.0.get(index_of(link)?)?.as_ref()
     }
 
-    pub fn get_mut(&mut self, link: LinkId) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, link: LinkId) -> Option<&mut Connection> {
         self.0.get_mut(index_of(link)?)?.as_mut()
     }
 
     /// Removes a connection that both ends have closed.
-    pub fn close(&mut self, link: LinkId) {
+    pub(crate) fn close(&mut self, link: LinkId) {
         if let Some(conn) = index_of(link).and_then(|index| self.0.get_mut(index)) {
             *conn = None;
         }

@@ -36,7 +36,7 @@ impl<T> Queue<T> {
     }
 
     /// Pops the next event if it is due before `end`, advancing the queue's clock to it.
-    pub fn pop_before(&mut self, end: Instant) -> Option<(Instant, T)> {
+    pub(crate) fn pop_before(&mut self, end: Instant) -> Option<(Instant, T)> {
         if self.due.is_empty() {
             self.advance(end)?;
         }

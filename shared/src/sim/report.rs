@@ -13,7 +13,7 @@ use crate::time::Instant;
 use crate::wire::update::FileUpdate;
 
 #[derive(Debug)]
-pub struct MetricsCollector {
+pub(crate) struct MetricsCollector {
     from: Instant,
     rounds: Vec<Round>,
     round_index: BTreeMap<(FileId, Version), usize>,
@@ -96,12 +96,12 @@ impl Distribution {
 
 impl MetricsCollector {
     /// Creates a collector that ignores activity before `from`.
-    pub fn new(from: Instant) -> Self {
+    pub(crate) fn new(from: Instant) -> Self {
         Self { from, rounds: Vec::new(), round_index: BTreeMap::new(), sent: BTreeMap::new(), deliveries: 0 }
     }
 
     /// Starts tracking a published update.
-    pub fn published(&mut self, publisher: usize, update: &FileUpdate, at: Instant) {
+    pub(crate) fn published(&mut self, publisher: usize, update: &FileUpdate, at: Instant) {
         if at < self.from {
             return;
         }
@@ -110,7 +110,7 @@ impl MetricsCollector {
         self.rounds.push(Round { file, version, publisher, at, applied: Vec::new(), copies: 0, last_hop: 0 });
     }
 
-    pub fn applied(&mut self, host: usize, update: &FileUpdate, now: Instant) {
+    pub(crate) fn applied(&mut self, host: usize, update: &FileUpdate, now: Instant) {
         let round = self.round_index.get(&(update.file.clone(), update.version));
         if let Some(round) = round.and_then(|index| self.rounds.get_mut(*index))
             && round.publisher != host
@@ -121,7 +121,7 @@ impl MetricsCollector {
     }
 
     /// Records a received copy of an update. `hops` is `None` if it arrived through anti-entropy.
-    pub fn received(&mut self, file: &FileId, version: Version, hops: Option<u16>, fresh: bool) {
+    pub(crate) fn received(&mut self, file: &FileId, version: Version, hops: Option<u16>, fresh: bool) {
         if let Some(round) =
             self.round_index.get(&(file.clone(), version)).and_then(|index| self.rounds.get_mut(*index))
         {
@@ -132,7 +132,7 @@ impl MetricsCollector {
         }
     }
 
-    pub fn sent(&mut self, kind: &'static str, bytes: usize, now: Instant) {
+    pub(crate) fn sent(&mut self, kind: &'static str, bytes: usize, now: Instant) {
         if now < self.from {
             return;
         }
@@ -142,7 +142,7 @@ impl MetricsCollector {
     }
 
     /// Computes the report for the peers still `alive` at the end of the run.
-    pub fn report<'a>(&self, alive: impl Iterator<Item = Survivor<'a>>, fault_at: Instant) -> Report {
+    pub(crate) fn report<'a>(&self, alive: impl Iterator<Item = Survivor<'a>>, fault_at: Instant) -> Report {
         let alive: BTreeMap<usize, Survivor<'_>> = alive.map(|survivor| (survivor.host, survivor)).collect();
         let Deliveries { expected, lost, unreachable } = self.deliveries(&alive);
         let latest = |round: &Round| {
@@ -198,7 +198,7 @@ impl MetricsCollector {
 
 /// A peer still running at the end of a simulation.
 #[derive(Debug, Clone, Copy)]
-pub struct Survivor<'a> {
+pub(crate) struct Survivor<'a> {
     pub host: usize,
     /// Identifies the peer's connected component of the overlay.
     pub overlay: usize,

@@ -36,7 +36,7 @@ pub struct Query {
 
 /// Whether a peer downloads a file. Sorts the best source first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Likelihood {
+pub(crate) enum Likelihood {
     Likely,
     Possible,
     Unlikely,
@@ -69,7 +69,7 @@ impl Advert {
         self.flags |= LIMITED;
     }
 
-    pub fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.flags & LIMITED != 0
     }
 
@@ -92,7 +92,7 @@ impl Advert {
         (release, parts.next().and_then(parse))
     }
 
-    pub fn likelihood(&self, query: &Query) -> Likelihood {
+    pub(crate) fn likelihood(&self, query: &Query) -> Likelihood {
         let has = |key: &u128| self.filter & key == *key;
         let selects = self.flags & ALL != 0
             || query.name.iter().any(has)

@@ -31,7 +31,7 @@ pub const HAVE_EVERY_MS: u64 = 20;
 /// entirely new data.
 pub const MAX_NEAR: usize = 64;
 /// Maximum size of the encoded base in a [`Near`].
-pub const MAX_BASE_BYTES: usize = 256;
+pub(crate) const MAX_BASE_BYTES: usize = 256;
 /// Maximum length of the reason in a [`ContentMessage::Goodbye`].
 pub const MAX_REASON_BYTES: usize = 256;
 

@@ -25,7 +25,7 @@ pub const MAX_BYTES: u64 = 500 << 30;
 /// Maximum number of components in a path. Unpacking keeps two file descriptors open for each.
 pub const MAX_DEPTH: usize = 64;
 /// Maximum length of a path or symlink target: Linux's `PATH_MAX` without the terminator.
-pub const MAX_PATH_BYTES: usize = 4095;
+const MAX_PATH_BYTES: usize = 4095;
 /// Ends an archive.
 pub const TRAILER: [u8; 1024] = [0; 1024];
 

@@ -7,7 +7,7 @@
 use crate::ids::ClusterName;
 use crate::wire::peer::{MAJOR, MINOR, PeerMessage};
 
-pub mod kinds;
+pub(crate) mod kinds;
 
 /// Maximum frame size, excluding the length prefix.
 pub const MAX_FRAME_BYTES: usize = 1 << 20;

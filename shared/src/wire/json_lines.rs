@@ -21,12 +21,12 @@ use crate::ids::{FileId, Version};
 pub const OPENING: u8 = b'{';
 /// Maximum length of an incoming line, excluding the newline. Legacy peers do not split lines: a state with 20,000
 /// files takes 900 KB.
-pub const MAX_LINE_BYTES: usize = 1 << 20;
+const MAX_LINE_BYTES: usize = 1 << 20;
 /// Maximum length of an outgoing line, including the newline. This is the limit of asyncio's `StreamReader`, which
 /// legacy peers use.
 pub const MAX_WRITTEN_BYTES: usize = 64 * 1024;
 /// Maximum line length when a state message is split: half of what legacy peers accept.
-pub const STATE_LINE_BYTES: usize = 32 * 1024;
+const STATE_LINE_BYTES: usize = 32 * 1024;
 /// Maximum length of an unknown message type quoted in an error.
 const MAX_TYPE_BYTES: usize = 64;
 /// Upper bound on the size of a state message with no files or peers.

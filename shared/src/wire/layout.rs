@@ -13,7 +13,7 @@ use crate::wire::checksummed;
 const FORMAT: u8 = 1;
 const PLACED_FORMAT: u8 = 2;
 /// Maximum packs per blob. Each takes a file descriptor, or a request to the bucket.
-pub const MAX_PACKS: usize = 8;
+pub(crate) const MAX_PACKS: usize = 8;
 
 /// Maps every byte of a blob to a pack. The first pack is the one that was written for this blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,13 +15,13 @@ use crate::ids::{ChunkHash, ContentHash, ManifestHash};
 /// The only supported manifest format version.
 pub const FORMAT: u8 = 1;
 /// Maximum encoded size of a manifest root or page.
-pub const MAX_LEVEL_BYTES: usize = 64 << 10;
+pub(crate) const MAX_LEVEL_BYTES: usize = 64 << 10;
 /// Maximum chunk size: four times the largest average chunk size.
 pub const MAX_CHUNK_BYTES: u32 = 4 << 20;
 /// Maximum number of chunks per blob: five times the average for a 64 GiB file. The list then takes 20 MiB of memory.
 pub const MAX_CHUNKS: u32 = 512 << 10;
 /// Maximum number of pages per manifest.
-pub const MAX_PAGES: usize = (MAX_LEVEL_BYTES - ROOT_HEADER_BYTES) / PAGE_REF_BYTES;
+pub(crate) const MAX_PAGES: usize = (MAX_LEVEL_BYTES - ROOT_HEADER_BYTES) / PAGE_REF_BYTES;
 pub const MAX_PAGE_CHUNKS: usize = (MAX_LEVEL_BYTES - PAGE_HEADER_BYTES) / CHUNK_REF_BYTES;
 
 const PAGE_HEADER_BYTES: usize = 2;

@@ -20,7 +20,7 @@ pub const MINOR: u16 = 3;
 /// Feature name: the peer writes submitted updates to disk before acknowledging them.
 pub const DURABLE: &str = "durable";
 /// Feature name: the peer accepts blob transfer connections ([`super::content`]).
-pub const CONTENT: &str = "content";
+pub(crate) const CONTENT: &str = "content";
 /// Feature name: the peer or bridge can exchange [`SignedUpdate`]s.
 pub const SIGNATURES: &str = "signatures";
 /// Maximum number of features in a [`Hello`].
@@ -357,7 +357,7 @@ pub enum PeerMessage {
 
 impl PeerMessage {
     /// Returns whether this is a response to [`PeerMessage::Submit`].
-    pub fn is_answer(&self) -> bool {
+    pub(crate) fn is_answer(&self) -> bool {
         matches!(self, Self::Accepted { .. } | Self::Refused { .. } | Self::Deferred { .. })
     }
 }

@@ -34,7 +34,7 @@ pub const MAX_ITEMS: usize = 32;
 /// Maximum number of names that one machine deploys.
 pub const MAX_DEPLOYMENTS: usize = 256;
 /// Number of buckets into which files are hashed, so that a reconnecting machine resends only those that differ.
-pub const BUCKETS: usize = 64;
+pub(crate) const BUCKETS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {

@@ -25,10 +25,6 @@ impl Zone {
         let [a, b, c, ..] = *blake3::hash(self.0.as_bytes()).as_bytes();
         ZoneId(u32::from_be_bytes([0, a, b, c]).max(1))
     }
-
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
 }
 
 impl ZoneId {

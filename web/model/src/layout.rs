@@ -56,7 +56,7 @@ pub struct Size {
 }
 
 impl Size {
-    pub fn middle(self) -> Point {
+    pub(crate) fn middle(self) -> Point {
         Point { x: self.width / 2.0, y: self.height / 2.0 }
     }
 }
@@ -84,7 +84,7 @@ impl Polar {
     /// Interpolates angle and radius towards `other` by `fraction`. The resulting spiral takes the shorter
     /// direction and never crosses the centre.
     #[must_use]
-    pub fn towards(self, other: Self, fraction: f64) -> Self {
+    pub(crate) fn towards(self, other: Self, fraction: f64) -> Self {
         let turn = (self.turn + self.angle_to(other) * fraction + 1.0).fract();
         Self { turn, reach: self.reach + (other.reach - self.reach) * fraction }
     }
@@ -103,7 +103,7 @@ pub struct Slots {
 
 impl Slots {
     /// Fits at least `peers` slots into a disc of the given radius.
-    pub fn fit(peers: u32, radius: f64) -> Self {
+    pub(crate) fn fit(peers: u32, radius: f64) -> Self {
         // Every row needs as many slots, or the last would crowd the first.
         let mut count = peers.max(1);
         while !count.is_multiple_of(rows(count)) {
@@ -122,16 +122,16 @@ impl Slots {
     }
 
     /// Returns the number of peer positions in the graph, including unoccupied ones.
-    pub fn count(self) -> u32 {
+    pub(crate) fn count(self) -> u32 {
         self.count
     }
 
-    pub fn place(self, slot: u32) -> Polar {
+    pub(crate) fn place(self, slot: u32) -> Polar {
         Polar { turn: self.turn(slot).fract(), reach: self.row_radius(slot % rows(self.count)) }
     }
 
     /// Returns the minimum distance between two peer positions in the graph.
-    pub fn distance(self) -> f64 {
+    pub(crate) fn distance(self) -> f64 {
         let within_row = 2.0 * self.inner_radius() * sine((self.row_step() / 2.0).min(0.25));
         if rows(self.count) == 1 { within_row } else { within_row.min(self.radius - self.row_radius(1)) }
     }

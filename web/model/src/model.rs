@@ -15,7 +15,7 @@ pub mod upload;
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
-pub use grapevine_control::trace::progress::has_roster;
+pub(crate) use grapevine_control::trace::progress::has_roster;
 use headline::Attention;
 use lab::LabView;
 use releases::ReleaseLog;
@@ -186,13 +186,13 @@ impl Model {
     }
 
     /// Returns the outbox counts from the latest heartbeat, if any.
-    pub fn outbox(&self) -> Option<OutboxView> {
+    pub(crate) fn outbox(&self) -> Option<OutboxView> {
         self.outbox
     }
 
     /// Returns how many seconds the broker (or else the bridge) had been unavailable at the latest heartbeat. `None`
     /// while both are up.
-    pub fn away_s(&self) -> Option<u64> {
+    fn away_s(&self) -> Option<u64> {
         let since_ms = self.overview()?.away_since_ms.into_iter().flatten().next()?;
         Some(self.last_heartbeat_ms.saturating_sub(since_ms) / 1000)
     }
@@ -270,7 +270,7 @@ impl Model {
     }
 
     /// Returns the names of a peer's neighbours, in display order.
-    pub fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
+    pub(crate) fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
         let mut labels = SmallMap::<(Vec<u8>, String), ()>::new();
         for label in view.neighbours.iter().map(|peer| self.peer_label(peer)) {
             labels.put((format::natural(&label), label), ());

@@ -137,7 +137,7 @@ fn runs_withdrawn(machine: &ReleaseMachine) -> bool {
 }
 
 /// Returns counts such as `1 failed, 11 live`.
-pub fn tally(cells: &[(&str, u32)]) -> String {
+pub(crate) fn tally(cells: &[(&str, u32)]) -> String {
     cells.iter().map(|(label, count)| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
 }
 
@@ -175,12 +175,12 @@ pub fn describe_policy(policy: &Policy) -> String {
     )
 }
 
-pub fn stage_list(policy: &Policy) -> String {
+fn stage_list(policy: &Policy) -> String {
     policy.stages.iter().map(Stage::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Groups machines by the first line of their error, largest group first. Each group has its first machine's full error.
-pub fn error_groups(machines: &[ReleaseMachine]) -> Vec<(&str, Vec<String>)> {
+pub(crate) fn error_groups(machines: &[ReleaseMachine]) -> Vec<(&str, Vec<String>)> {
     let mut groups: BTreeMap<&str, (&str, Vec<String>)> = BTreeMap::new();
     for machine in machines {
         if let Some(error) = &machine.error {

@@ -135,7 +135,7 @@ pub fn machine(id: &PeerId) -> String {
 }
 
 /// Returns the URL fragment that lists the machines in `state`, or in any state.
-pub fn machines_in(state: Option<MachineState>) -> String {
+pub(crate) fn machines_in(state: Option<MachineState>) -> String {
     state.map_or_else(|| "#machines/state=all".to_owned(), |state| format!("#machines/state={state}"))
 }
 

@@ -25,7 +25,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         self.0.insert(index, (key, value));
     }
 
-    pub fn take(&mut self, key: &K) -> Option<V> {
+    pub(crate) fn take(&mut self, key: &K) -> Option<V> {
         let index = self.find(key).ok()?;
         Some(self.0.remove(index).1)
     }
@@ -35,7 +35,7 @@ impl<K: Ord, V> SmallMap<K, V> {
         &self.0
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.0.iter_mut().map(|(_, value)| value)
     }
 

@@ -138,7 +138,7 @@ fn links(overview: &Overview) -> Vec<(PeerId, PeerId)> {
 
 /// Returns whether the timings or hop counts needed to draw `ripple` are available. They are missing for versions
 /// stored before this server started or by another server, and for remote machines once the rollout is no longer recent.
-pub fn has_trace_data(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
+pub(crate) fn has_trace_data(overview: &Overview, ripple: &Ripple, view: &FileView) -> bool {
     if view.rollout.is_none() && overview.machines().any(|(_, machine)| !machine.local) {
         let is_overtaken =
             overview.files.values().any(|other| other.rollout.is_some() && other.stored_ms > view.stored_ms);

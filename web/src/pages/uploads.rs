@@ -177,14 +177,6 @@ impl Uploads {
         uploads
     }
 
-    /// Queues `file` for upload, listed as `title`.
-    ///
-    /// Signals created here must have no reactive owner, because the calling row may be unmounted before the upload
-    /// ends.
-    pub fn add(self, file: File, title: String, target: Target) {
-        self.add_job(Job { title, ..Job::new(self.session().user.get_untracked(), file, target) });
-    }
-
     /// Queues picked or dropped files. The tray asks what to do with names that the user already has.
     pub(crate) fn add_picked(self, files: Vec<File>) {
         if files.is_empty() || !self.may_upload() {
@@ -254,6 +246,8 @@ impl Uploads {
         })
     }
 
+    /// Signals created here must have no reactive owner, because the calling row may be unmounted before the upload
+    /// ends.
     fn add_job(self, job: Job) {
         let Some(id) = self.next_id() else { return };
         let size = byte_count(job.file.size());

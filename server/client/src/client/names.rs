@@ -59,7 +59,7 @@ pub(crate) struct Restore<'a> {
 
 impl Client {
     /// Streams the user's names that begin with `prefix`, in order.
-    pub fn names(&self, prefix: Option<&str>) -> impl Stream<Item = Result<FileOut, ClientError>> {
+    pub(crate) fn names(&self, prefix: Option<&str>) -> impl Stream<Item = Result<FileOut, ClientError>> {
         self.list("/names", &parameter("prefix", prefix))
     }
 
@@ -67,7 +67,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails.
-    pub async fn named(&self, name: &Name) -> Result<Option<FileOut>, ClientError> {
+    pub(crate) async fn named(&self, name: &Name) -> Result<Option<FileOut>, ClientError> {
         let path = format!("/names?name={}", percent_encode(name.as_str()));
         Ok(self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json::<Vec<FileOut>>()?.pop())
     }
@@ -96,7 +96,11 @@ impl Client {
     ///
     /// # Errors
     /// Fails if a request fails or the file does not exist.
-    pub async fn history(&self, id: &str, is_wanted: impl Fn(&FileOut) -> bool) -> Result<Vec<FileOut>, ClientError> {
+    pub(crate) async fn history(
+        &self,
+        id: &str,
+        is_wanted: impl Fn(&FileOut) -> bool,
+    ) -> Result<Vec<FileOut>, ClientError> {
         let path = format!("/files/{}/history", percent_encode(id));
         self.list(&path, "").try_take_while(|version| std::future::ready(Ok(is_wanted(version)))).try_collect().await
     }
@@ -164,7 +168,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails, or the file has changed or does not exist.
-    pub async fn delete_name(&self, name: &Name, latest: &FileOut) -> Result<(), ClientError> {
+    pub(crate) async fn delete_name(&self, name: &Name, latest: &FileOut) -> Result<(), ClientError> {
         let request =
             || self.request(Method::DELETE, &format!("/names/{}", encode(name))).header(IF_MATCH, etag(latest));
         self.send(request, STALL_TIMEOUT).await.map(drop)

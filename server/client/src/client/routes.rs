@@ -35,7 +35,7 @@ pub struct RolloutQuery {
 
 impl Client {
     /// Streams the user's files, newest first, optionally only those whose name contains `search`.
-    pub fn files(&self, search: Option<&str>) -> impl Stream<Item = Result<FileOut, ClientError>> {
+    pub(crate) fn files(&self, search: Option<&str>) -> impl Stream<Item = Result<FileOut, ClientError>> {
         self.list("/files", &parameter("name", search))
     }
 
@@ -43,7 +43,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails or the file does not exist.
-    pub async fn trace(&self, id: &str) -> Result<String, ClientError> {
+    pub(crate) async fn trace(&self, id: &str) -> Result<String, ClientError> {
         let response =
             self.fetch(Method::GET, &format!("/files/{}/trace", percent_encode(id)), REQUEST_TIMEOUT).await?;
         Ok(String::from_utf8_lossy(&response.body).into_owned())
@@ -84,7 +84,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails, or the machine is online or unknown.
-    pub async fn forget_machine(&self, id: PeerId) -> Result<(), ClientError> {
+    pub(crate) async fn forget_machine(&self, id: PeerId) -> Result<(), ClientError> {
         self.fetch(Method::DELETE, &format!("/machines/{id}"), REQUEST_TIMEOUT).await.map(drop)
     }
 
@@ -98,7 +98,7 @@ impl Client {
     }
 
     /// Returns the delivery counts of all visible files, newest first, optionally only those called exactly `name`.
-    pub async fn deliveries(&self, name: Option<&str>) -> Result<Vec<DeliveryOut>, ClientError> {
+    pub(crate) async fn deliveries(&self, name: Option<&str>) -> Result<Vec<DeliveryOut>, ClientError> {
         self.list("/rollouts", &parameter("name", name)).try_collect().await
     }
 
@@ -106,7 +106,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails or the version does not exist.
-    pub async fn delivery(&self, id: &str, query: RolloutQuery) -> Result<DeliveryOut, ClientError> {
+    pub(crate) async fn delivery(&self, id: &str, query: RolloutQuery) -> Result<DeliveryOut, ClientError> {
         let RolloutQuery { version, wait, accept_legacy } = query;
         let limit = REQUEST_TIMEOUT.saturating_add(wait.unwrap_or_default());
         let (id, version) = (percent_encode(id), parameter("version", version));

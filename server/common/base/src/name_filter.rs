@@ -48,7 +48,7 @@ impl NameFilter {
     }
 
     /// Returns the patterns for a status report, or `None` if they do not fit.
-    pub fn to_report(&self) -> Option<Vec<String>> {
+    pub(crate) fn to_report(&self) -> Option<Vec<String>> {
         // The limit applies to the total, because the report must also fit into one frame.
         let bytes: usize = self.patterns().map(|pattern| pattern.as_str().len()).sum();
         let fits = self.patterns.len() <= MAX_ITEMS && bytes <= MAX_TEXT_BYTES;

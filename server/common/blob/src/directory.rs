@@ -23,7 +23,7 @@ pub const LAYOUT_FILE: &str = "layout";
 /// The subdirectory for a peer's downloads.
 pub const PARTIAL_DIR: &str = "partial";
 /// Begins the name of a plain copy that is being written. A crash may leave one.
-pub const FLATTENING_PREFIX: &str = "flattening-";
+const FLATTENING_PREFIX: &str = "flattening-";
 /// Above the size of a layout with an extent for each chunk of the largest blob.
 const MAX_LAYOUT_BYTES: u64 = 64 << 20;
 

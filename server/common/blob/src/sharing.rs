@@ -64,7 +64,7 @@ pub fn copy(source: &Blob, Match { to, from, len }: Match, target: &File) -> io:
 }
 
 /// Writes all of `blob` to the empty file `target`.
-pub fn copy_whole(blob: &Blob, target: &File) -> io::Result<()> {
+pub(crate) fn copy_whole(blob: &Blob, target: &File) -> io::Result<()> {
     copy(blob, Match { to: 0, from: 0, len: blob.size_bytes() }, target)?;
     target.set_len(blob.size_bytes())
 }

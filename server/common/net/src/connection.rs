@@ -51,7 +51,7 @@ const DIAL_NAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the TLS handshake and for the hello message.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a write may stall before the connection counts as broken. Slightly longer than the idle timeout of a link.
-pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// TCP keepalive settings that detect a dead path after 6 s, about when gossip has reconnected.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(3);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -223,7 +223,7 @@ impl Connection {
     }
 
     /// Returns whether the remote machine's certificate has the role `api`. Always false without TLS.
-    pub fn is_api_member(&self) -> bool {
+    pub(crate) fn is_api_member(&self) -> bool {
         self.clearance().is_server
     }
 
@@ -233,7 +233,7 @@ impl Connection {
 
     /// Makes the connection fail once sent data stays unacknowledged for `limit` (`TCP_USER_TIMEOUT`). Best effort: the
     /// system's retransmission timeout applies otherwise.
-    pub fn limit_unacknowledged(&self, limit: Duration) {
+    pub(crate) fn limit_unacknowledged(&self, limit: Duration) {
         let limit_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
         if let Err(error) = os::set_tcp_user_timeout(&self.stream, limit_ms) {
             tracing::debug!("failed to set TCP_USER_TIMEOUT for {}: {error}", self.remote);

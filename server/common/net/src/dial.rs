@@ -156,7 +156,7 @@ impl Resolver {
     ///
     /// # Errors
     /// Fails if the lookup fails or returns no address.
-    pub async fn resolve(&self, to: &HostPort) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, to: &HostPort) -> io::Result<Vec<SocketAddr>> {
         let name = match &to.host {
             Host::Addr(addr) => return Ok(vec![hairpin::redirect(*addr)]),
             Host::Name(name) => name,

@@ -12,11 +12,11 @@ use grapevine_base::pem::{self, PemError};
 use grapevine_base::private_file::FileStamp;
 use parking_lot::Mutex;
 use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::{self, ServerName};
+use rustls::pki_types::{self};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsAcceptor, TlsStream};
 use tracing::{info, warn};
 
 use crate::tls::any_name::AnyName;
@@ -123,19 +123,6 @@ impl Trust {
     /// Returns the client configuration, for libraries that perform their own handshake.
     pub fn config(&self) -> Arc<ClientConfig> {
         self.config.clone()
-    }
-
-    /// Performs a TLS handshake on `stream`, verifying the server's certificate for `host`.
-    ///
-    /// # Errors
-    /// Fails if the server is untrusted or does not use TLS. No application data has been sent then.
-    pub async fn encrypt(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
-        let name = ServerName::try_from(strip_brackets(host).to_owned());
-        let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let handshake = TlsConnector::from(self.config()).connect(name, stream).await;
-        handshake
-            .map(|stream| Stream::Encrypted(Box::new(stream.into())))
-            .map_err(|error| handshake_error(host, &error))
     }
 }
 

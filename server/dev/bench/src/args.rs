@@ -180,7 +180,7 @@ pub struct BenchSignatures {
 
 impl BenchGossip {
     /// Returns the number of worker processes, at most one per peer.
-    pub fn processes(&self) -> usize {
+    pub(crate) fn processes(&self) -> usize {
         self.procs.unwrap_or(self.nodes).min(self.nodes)
     }
 }
@@ -212,12 +212,12 @@ pub enum Phase {
 
 impl Phase {
     /// Returns whether this phase also runs against the baseline TCP tree.
-    pub fn has_baseline(self) -> bool {
+    pub(crate) fn has_baseline(self) -> bool {
         matches!(self, Self::Idle | Self::Alone | Self::Streams)
     }
 
     /// Returns whether this phase injects a fault.
-    pub fn is_fault(self) -> bool {
+    pub(crate) fn is_fault(self) -> bool {
         matches!(self, Self::Stop | Self::Kill | Self::Split | Self::Busy)
     }
 }

@@ -29,7 +29,7 @@ const MEDIUM_FILE_BYTES: usize = 1 << 20;
 
 /// Results of the content benchmark, as printed by `--json`.
 #[derive(Debug, Serialize)]
-pub struct ContentReport {
+pub(crate) struct ContentReport {
     /// Number of downloading peers.
     pub nodes: usize,
     /// Size of the large file.
@@ -57,7 +57,7 @@ pub struct ContentReport {
 /// Fraction of a file downloaded after each kind of edit, by the peer that downloaded the most.
 #[derive(Debug, Default, Serialize)]
 #[expect(clippy::struct_field_names, reason = "the field names are part of the JSON output")]
-pub struct DeltaTransfer {
+pub(crate) struct DeltaTransfer {
     /// Fraction of the file downloaded after overwriting a contiguous 1% of it.
     pub in_place_moved_share: f64,
     /// Fraction of the file downloaded after overwriting 1% of it in scattered 4 KiB blocks.
@@ -68,7 +68,7 @@ pub struct DeltaTransfer {
 
 /// Results of uploading many 4 KiB files through the API.
 #[derive(Debug, Serialize)]
-pub struct SmallFiles {
+pub(crate) struct SmallFiles {
     pub count: usize,
     /// Time until every peer had every file.
     pub seconds: f64,

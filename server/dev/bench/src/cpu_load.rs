@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Results of the `busy` phase, which saturates all cores.
 #[derive(Debug, Clone, Serialize)]
-pub struct BusyReport {
+pub(crate) struct BusyReport {
     pub seconds: f64,
     /// Number of false suspicions under load.
     pub suspected: u64,

@@ -21,7 +21,7 @@ const MARGINS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_se
 
 /// Results of the `kill` phase. Each run kills a new random set of processes.
 #[derive(Debug, Clone, Serialize)]
-pub struct KillReport {
+pub(crate) struct KillReport {
     pub runs: usize,
     /// Processes killed per run.
     pub killed: usize,

@@ -20,12 +20,12 @@ pub mod child;
 mod cluster;
 pub mod content;
 mod control;
-pub mod cpu_load;
+mod cpu_load;
 mod delivery_stats;
 pub mod fleet;
 mod gossip_node;
 pub mod kill;
-pub mod latency;
+mod latency;
 pub mod partition;
 pub mod pause;
 mod phases;
@@ -35,7 +35,7 @@ pub mod rejoin;
 pub mod report;
 mod rest;
 pub mod signatures;
-pub mod steady_state;
+mod steady_state;
 mod timeouts;
 mod update_ids;
 pub mod versions;
@@ -80,7 +80,7 @@ pub enum BenchError {
 
 /// Results for Grapevine and the baseline, as printed by `--json`.
 #[derive(Debug, Serialize)]
-pub struct Comparison {
+struct Comparison {
     pub nodes: usize,
     pub procs: usize,
     /// Size of an update in bytes.
@@ -93,7 +93,7 @@ pub struct Comparison {
 
 /// Grapevine's results divided by the baseline's, where both were measured.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-pub struct Ratio {
+struct Ratio {
     /// Ratio of median last-delivery latency with one sender. Lower is better.
     pub last_delivery_p50: Option<f64>,
     /// Ratio of burst throughput. Higher is better.

@@ -30,7 +30,7 @@ const MARGINS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_se
 
 /// Results of the `split` (network partition) phase.
 #[derive(Debug, Clone, Serialize)]
-pub struct SplitReport {
+pub(crate) struct SplitReport {
     /// Duration of the partition.
     pub seconds: f64,
     /// Number of missing deliveries.

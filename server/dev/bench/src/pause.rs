@@ -25,7 +25,7 @@ const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Results of the `stop` phase, which pauses one process.
 #[derive(Debug, Clone, Serialize)]
-pub struct StopReport {
+pub(crate) struct StopReport {
     /// Duration of the pause.
     pub seconds: f64,
     /// Updates published per second.

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time and traffic needed for a restarted peer to catch up.
 #[derive(Debug, Clone, Serialize)]
-pub struct RejoinReport {
+pub(crate) struct RejoinReport {
     /// Number of files in the preloaded catalogue.
     pub files: usize,
     /// Number of files that the peer never received.

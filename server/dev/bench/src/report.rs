@@ -12,7 +12,7 @@ use crate::versions::VersionsReport;
 
 /// Results for Grapevine or the baseline. Phases that did not run are `None`.
 #[derive(Debug, Clone, Default, Serialize)]
-pub struct GossipReport {
+pub(crate) struct GossipReport {
     /// Time until every node had a neighbour.
     pub joined_ms: f64,
     /// Private memory per node before the first phase, in KiB.

@@ -19,7 +19,7 @@ pub(crate) const PUBLISH_TIMEOUT: Duration = Duration::from_mins(33);
 
 /// Average cost of delivering one update to one node.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct Cost {
+pub(crate) struct Cost {
     /// Loopback bytes, including TCP and IP headers. Idle traffic is subtracted for single updates.
     pub wire_bytes: f64,
     /// Bytes written to sockets.
@@ -34,7 +34,7 @@ pub struct Cost {
 
 /// Resource usage while no updates are published.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub struct IdleReport {
+pub(crate) struct IdleReport {
     /// Loopback bytes per second per node.
     pub wire_bytes: f64,
     /// CPU usage per node, in millionths of a core.
@@ -43,7 +43,7 @@ pub struct IdleReport {
 
 /// Latency, throughput and cost of a series of updates.
 #[derive(Debug, Clone, Serialize)]
-pub struct FlowReport {
+pub(crate) struct FlowReport {
     /// Updates published.
     pub updates: usize,
     /// Number of missing deliveries.

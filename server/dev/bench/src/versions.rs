@@ -14,7 +14,7 @@ use crate::update_ids::{FilePattern, VERSION_FILES};
 
 /// Results of the `versions` phase, which updates the same files repeatedly.
 #[derive(Debug, Clone, Serialize)]
-pub struct VersionsReport {
+pub(crate) struct VersionsReport {
     pub updates: usize,
     pub files: usize,
     /// Maximum updates in flight.
@@ -31,7 +31,7 @@ pub struct VersionsReport {
 
 /// Memory of a process, in KiB.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-pub struct Footprint {
+pub(crate) struct Footprint {
     /// Mean resident memory.
     pub resident_kib: u64,
     /// Mean private memory.

@@ -11,8 +11,6 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::test_run;
 use crate::wait::wait_until_stopped;
 
-pub use crate::test_run::remove_at_exit;
-
 /// Watchdog script: runs its arguments in a new process group and kills the group when standard input closes.
 const WATCHDOG: &str = r#"
 set -m

@@ -81,6 +81,6 @@ pub(crate) fn keep(dir: TempDir) {
 }
 
 /// Starts a process that deletes `dir` after the run, once its servers have had time to stop.
-pub fn remove_at_exit(dir: &Path) -> Child {
+pub(crate) fn remove_at_exit(dir: &Path) -> Child {
     at_exit(r#"sleep 2; rm -rf -- "$1""#).arg(dir).spawn().unwrap()
 }

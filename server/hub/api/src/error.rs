@@ -32,7 +32,7 @@ use tracing::{error, warn};
 
 use crate::etag;
 
-pub const PROBLEM_JSON: &str = "application/problem+json";
+pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 
 /// `Retry-After` for a full disk. An operator is unlikely to free space sooner.
 const RETRY_FULL_AFTER_S: u32 = 30;

@@ -9,7 +9,7 @@ use shared::ids::Version;
 const HASH_DIGITS: usize = 32;
 
 /// Formats the `ETag` of a file version.
-pub fn of(version: Version) -> String {
+pub(crate) fn of(version: Version) -> String {
     format!("\"{version}\"")
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn of_json(body: &[u8], version: Option<Version>) -> String {
 
 /// The value of an `If-Match` or `If-None-Match` header.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tags {
+pub(crate) enum Tags {
     /// The wildcard `*`.
     Any,
     /// A list of tags. Empty for a malformed header, which therefore matches nothing.
@@ -29,7 +29,7 @@ pub enum Tags {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tag {
+pub(crate) struct Tag {
     is_weak: bool,
     /// The tag value, including its quotes.
     opaque: Vec<u8>,
@@ -37,7 +37,7 @@ pub struct Tag {
 
 impl Tags {
     /// Parses the header `name`, or returns `None` if it is absent.
-    pub fn read(headers: &HeaderMap, name: &HeaderName) -> Option<Self> {
+    pub(crate) fn read(headers: &HeaderMap, name: &HeaderName) -> Option<Self> {
         let lines: Vec<&[u8]> = headers.get_all(name).iter().map(axum::http::HeaderValue::as_bytes).collect();
         if lines.is_empty() {
             return None;
@@ -51,12 +51,12 @@ impl Tags {
     }
 
     /// Returns the versions that match by strong comparison (`If-Match`), which ignores weak tags.
-    pub fn strong_versions(&self) -> Versions {
+    pub(crate) fn strong_versions(&self) -> Versions {
         self.versions(|tag| !tag.is_weak)
     }
 
     /// Returns the versions that match by weak comparison (`If-None-Match`).
-    pub fn weak_versions(&self) -> Versions {
+    pub(crate) fn weak_versions(&self) -> Versions {
         self.versions(|_tag| true)
     }
 
@@ -70,7 +70,7 @@ impl Tags {
     }
 
     /// Returns whether the quoted tag `opaque` matches by weak comparison.
-    pub fn have(&self, opaque: &str) -> bool {
+    pub(crate) fn have(&self, opaque: &str) -> bool {
         match self {
             Self::Any => true,
             Self::Listed(tags) => tags.iter().any(|tag| tag.opaque == opaque.as_bytes()),
@@ -80,13 +80,13 @@ impl Tags {
 
 impl Tag {
     /// Parses exactly one entity tag.
-    pub fn parse(value: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         let mut rest = value.trim_ascii();
         tag(&mut rest).filter(|_| rest.is_empty())
     }
 
     /// Returns the file version that this tag identifies, unless the tag is weak.
-    pub fn strong_version(&self) -> Option<Version> {
+    pub(crate) fn strong_version(&self) -> Option<Version> {
         if self.is_weak { None } else { self.version() }
     }
 

@@ -3,7 +3,7 @@
 mod diff;
 pub mod downloads;
 pub mod error;
-pub mod etag;
+mod etag;
 pub mod extract;
 pub mod fleet_preview;
 pub mod headers;
@@ -13,7 +13,7 @@ mod manual;
 mod memory;
 pub mod metrics;
 pub mod middleware;
-pub mod min_rate;
+mod min_rate;
 pub mod monitor;
 pub mod notify;
 pub mod ops;
@@ -197,7 +197,7 @@ pub struct AppState {
 
 /// State for the read-only event and topology routes, which standalone peers also serve.
 #[derive(Debug, Clone)]
-pub struct MonitorState {
+struct MonitorState {
     hub: Hub,
     /// Used to check which files a user may see. `None` disables filtering.
     store: Option<Store>,

@@ -34,7 +34,7 @@ impl Limits {
     }
 
     /// Returns a minimum-rate tracker for an upload or response.
-    pub fn pace(&self) -> MinRate {
+    pub(crate) fn pace(&self) -> MinRate {
         MinRate::new(self.stall_time, self.bytes_per_s)
     }
 }

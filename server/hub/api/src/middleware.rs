@@ -1,9 +1,9 @@
 //! Layers that apply to every request.
 
 pub mod audit;
-pub mod auth;
-pub mod base_path;
-pub mod cache;
+pub(crate) mod auth;
+pub(crate) mod base_path;
+pub(crate) mod cache;
 pub mod cors;
 pub mod origin_check;
 pub(crate) mod rights;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The time budget for waiting on a slow client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MinRate {
+pub(crate) struct MinRate {
     stall_timeout: Duration,
     bytes_per_s: u64,
     waited: Duration,
@@ -15,22 +15,22 @@ pub struct MinRate {
 
 impl MinRate {
     /// Creates a budget that expires after the given time without progress, but never at `bytes_per_s` or faster.
-    pub const fn new(stall_timeout: Duration, bytes_per_s: u64) -> Self {
+    pub(crate) const fn new(stall_timeout: Duration, bytes_per_s: u64) -> Self {
         Self { stall_timeout, bytes_per_s, waited: Duration::ZERO }
     }
 
     /// Returns the time left before the client times out.
-    pub const fn left(&self) -> Duration {
+    pub(crate) const fn left(&self) -> Duration {
         self.stall_timeout.saturating_sub(self.waited)
     }
 
     /// Deducts time spent waiting from the budget.
-    pub const fn count(&mut self, waited: Duration) {
+    pub(crate) const fn count(&mut self, waited: Duration) {
         self.waited = self.waited.saturating_add(waited);
     }
 
     /// Refills the budget in proportion to the bytes transferred.
-    pub fn pay_back(&mut self, bytes: usize) {
+    pub(crate) fn pay_back(&mut self, bytes: usize) {
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         let paid = bytes.saturating_mul(1_000_000).checked_div(self.bytes_per_s).unwrap_or(u64::MAX);
         self.waited = self.waited.saturating_sub(Duration::from_micros(paid));

@@ -38,7 +38,7 @@ impl AllowedHost {
     }
 
     /// Returns whether this entry matches `host` on any of `ports`. IPv6 addresses must be bracketed.
-    pub fn covers(&self, host: &str, ports: &[u16]) -> bool {
+    pub(crate) fn covers(&self, host: &str, ports: &[u16]) -> bool {
         self.name.eq_ignore_ascii_case(host) && self.port.is_none_or(|port| ports.contains(&port))
     }
 }
@@ -81,23 +81,23 @@ pub struct BasePath(
 pub struct BasePathError;
 
 impl BasePath {
-    pub fn is_root(&self) -> bool {
+    pub(crate) fn is_root(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns whether the route `path` has the same first segment as the base path, which would make URLs ambiguous.
-    pub fn is_taken_by(&self, path: &str) -> bool {
+    pub(crate) fn is_taken_by(&self, path: &str) -> bool {
         let first = |path: &str| path.split('/').nth(1).map(str::to_owned);
         !self.is_root() && first(&self.0) == first(path)
     }
 
     /// Prefixes `path` with the base path.
-    pub fn join(&self, path: &str) -> String {
+    pub(crate) fn join(&self, path: &str) -> String {
         format!("{}{path}", self.0)
     }
 
     /// Removes the base path from a path and query. Returns `None` if `path` is outside the base path.
-    pub fn strip(&self, path: &str) -> Option<String> {
+    pub(crate) fn strip(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(&*self.0)?;
         match rest.bytes().next() {
             Some(b'/') => Some(rest.to_owned()),

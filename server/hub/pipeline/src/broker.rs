@@ -16,7 +16,8 @@ pub mod amqp;
 pub mod embedded;
 
 /// Backoff used by the relay and the bridge when reconnecting to the broker.
-pub const RECONNECT_BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
+pub(crate) const RECONNECT_BACKOFF: Backoff =
+    Backoff { first: Duration::from_millis(100), longest: Duration::from_secs(2) };
 /// Maximum messages in flight per publisher. Measured with RabbitMQ, 256 matches the throughput of unconfirmed
 /// publishing.
 pub const WINDOW: usize = 256;

@@ -5,7 +5,7 @@
 
 pub mod bucket;
 pub(crate) mod cache;
-pub mod deletion_lock;
+pub(crate) mod deletion_lock;
 pub mod disk_space;
 pub(crate) mod error;
 pub(crate) mod objects;
@@ -60,7 +60,7 @@ impl BlobStore {
     }
 
     /// Creates the directories, renaming any file that is in the way. Performs blocking I/O.
-    pub fn make(&self) -> Result<(), BlobError> {
+    pub(crate) fn make(&self) -> Result<(), BlobError> {
         fs::create_dir_all(&self.dir).map_err(BlobError::dir(&self.dir))?;
         for dir in [&self.temp_dir, &self.dir.join(LOST_DIR)] {
             move_non_directory(dir).map_err(BlobError::dir(dir))?;
@@ -82,12 +82,12 @@ impl BlobStore {
     ///
     /// # Errors
     /// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
-    pub fn open_blob(&self, hash: ContentHash) -> Result<Blob, BlobError> {
+    pub(crate) fn open_blob(&self, hash: ContentHash) -> Result<Blob, BlobError> {
         Ok(directory::open(&self.dir, hash)?)
     }
 
     /// Starts receiving a blob of at most `bytes_max` bytes. Writes are checked against `space`.
-    pub async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
+    pub(crate) async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
         BlobWriter::begin(self.temp_dir.clone(), bytes_max, space).await
     }
 
@@ -125,7 +125,7 @@ impl BlobStore {
     }
 
     /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.
-    pub fn forget(&self, hash: ContentHash) -> Result<(), BlobError> {
+    pub(crate) fn forget(&self, hash: ContentHash) -> Result<(), BlobError> {
         let path = self.path(hash);
         manifests::remove(&self.dir, hash);
         let is_blob = directory::is_layered(&path) || fs::symlink_metadata(&path).map_or(true, |found| found.is_file());
@@ -137,18 +137,18 @@ impl BlobStore {
     }
 
     /// Returns whether any blob exists, including in `lost`. Performs blocking I/O.
-    pub fn has_any(&self) -> Result<bool, BlobError> {
+    pub(crate) fn has_any(&self) -> Result<bool, BlobError> {
         Ok(hashes_in(&self.dir)?.next().is_some() || entries(&self.dir.join(LOST_DIR))?.next().is_some())
     }
 
     /// Returns when a blob was renamed into place (its ctime), in Unix milliseconds. Performs blocking I/O.
-    pub fn named_ms(&self, hash: ContentHash) -> Option<u64> {
+    pub(crate) fn named_ms(&self, hash: ContentHash) -> Option<u64> {
         let found = fs::symlink_metadata(self.path(hash)).ok()?;
         u64::try_from(found.ctime().saturating_mul(1000).saturating_add(found.ctime_nsec() / 1_000_000)).ok()
     }
 
     /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
-    pub fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
+    pub(crate) fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
         match inspect(&self.dir, hash) {
             Ok(found) if found.size_bytes == size_bytes => None,
             Ok(found) => Some(BlobFault::Length { found: found.size_bytes, expected: size_bytes }),
@@ -159,7 +159,7 @@ impl BlobStore {
 
     /// Returns whether a previously detected `fault` still applies; the blob may have been replaced since. Performs
     /// blocking I/O.
-    pub fn still_has(&self, fault: BlobFault, hash: ContentHash, size_bytes: u64) -> bool {
+    pub(crate) fn still_has(&self, fault: BlobFault, hash: ContentHash, size_bytes: u64) -> bool {
         match fault {
             BlobFault::Missing | BlobFault::Length { .. } | BlobFault::NotAFile => {
                 self.fault(hash, size_bytes).is_some()
@@ -170,7 +170,7 @@ impl BlobStore {
 
     /// Deletes temporary files, moves unreferenced blobs to `lost`, and restores referenced ones from it. Entries that
     /// cannot be moved or deleted are skipped. Performs blocking I/O.
-    pub fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
+    pub(crate) fn tidy<E: From<BlobError>>(&self, is_used: impl Fn(ContentHash) -> Result<bool, E>) -> Result<(), E> {
         for entry in entries(&self.temp_dir)? {
             let path = entry?.path();
             if let Err(error) = directory::remove(&path) {
@@ -214,7 +214,7 @@ impl BlobStore {
     }
 
     /// Counts the entries and bytes in `lost`. Performs blocking I/O.
-    pub fn lost(&self) -> Result<LostBlobs, BlobError> {
+    pub(crate) fn lost(&self) -> Result<LostBlobs, BlobError> {
         let mut lost = LostBlobs::default();
         for entry in entries(&self.dir.join(LOST_DIR))? {
             lost.count += 1;
@@ -227,7 +227,7 @@ impl BlobStore {
     ///
     /// # Errors
     /// Fails if a temporary file cannot be created.
-    pub fn check(&self) -> Result<(), BlobError> {
+    pub(crate) fn check(&self) -> Result<(), BlobError> {
         tempfile::tempfile_in(&self.temp_dir).map(drop).map_err(BlobError::io("create a temporary file"))
     }
 }

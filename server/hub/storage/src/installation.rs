@@ -100,7 +100,7 @@ pub struct Contents {
 }
 
 impl Contents {
-    pub fn id(&self) -> Option<&str> {
+    pub(crate) fn id(&self) -> Option<&str> {
         self.meta.get("installation").map(String::as_str)
     }
 
@@ -127,7 +127,7 @@ impl Installation {
     ///
     /// # Errors
     /// Fails if either is unreachable or unsuitable.
-    pub async fn inspect(&self) -> Result<Contents, SetupError> {
+    pub(crate) async fn inspect(&self) -> Result<Contents, SetupError> {
         let contents = self.check_pairing().await?;
         // Some stores allow one write per second to a key.
         let probe = async {
@@ -151,7 +151,7 @@ impl Installation {
     }
 
     /// Creates or migrates the schema, claims the bucket, and returns the installation's ID.
-    pub async fn prepare(&self) -> Result<String, SetupError> {
+    pub(crate) async fn prepare(&self) -> Result<String, SetupError> {
         self.inspect().await?;
         let id = self.db.write(migrate).await?;
         if self.bucket_id().await?.is_none() {

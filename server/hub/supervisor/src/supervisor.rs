@@ -252,7 +252,7 @@ impl Supervisor {
     ///
     /// # Errors
     /// Fails if the peer cannot start.
-    pub async fn start_origin(&self) -> Result<(), SupervisorError> {
+    async fn start_origin(&self) -> Result<(), SupervisorError> {
         self.request(Command::StartOrigin).await
     }
 

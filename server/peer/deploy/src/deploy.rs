@@ -46,7 +46,7 @@ use crate::results::{ExportResults, Requests};
 mod candidates;
 pub mod definitions;
 pub mod destination;
-pub mod early_copies;
+mod early_copies;
 pub mod effects;
 mod error;
 mod file_times;

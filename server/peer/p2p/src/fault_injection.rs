@@ -123,7 +123,7 @@ impl InjectedFaults {
     }
 
     /// Waits until `peer` is no longer frozen.
-    pub async fn thawed(&mut self, peer: &PeerId) {
+    pub(crate) async fn thawed(&mut self, peer: &PeerId) {
         if let Some(table) = &mut self.0 {
             let is_thawed = table.wait_for(|table| !table.freezes(peer)).await.is_ok();
             // The injector was dropped, so the server is shutting down.
@@ -134,7 +134,7 @@ impl InjectedFaults {
     }
 
     /// Returns the faults on the link between two peers, or `None` if fault injection is disabled.
-    pub fn way(&self, ends: [PeerId; 2]) -> Option<LinkFaults> {
+    pub(crate) fn way(&self, ends: [PeerId; 2]) -> Option<LinkFaults> {
         let table = self.0.clone()?;
         // Simulated loss does not need an unpredictable seed.
         let seed = ends.iter().flat_map(|peer| peer.0).fold(0, |seed: u64, byte| seed.rotate_left(5) ^ u64::from(byte));
@@ -156,20 +156,20 @@ impl LinkFaults {
     }
 
     /// Whether any fault affects this link.
-    pub fn is_harmed(&self) -> bool {
+    pub(crate) fn is_harmed(&self) -> bool {
         let faults = &self.table.borrow().faults;
         !faults.is_empty() && Self::impairment(faults, &self.ends) != LinkImpairment::default()
     }
 
     /// Waits until any partition is healed and the injected latency has passed since `received_at`. Cancel safe.
-    pub async fn pass(&mut self, received_at: Instant) {
+    pub(crate) async fn pass(&mut self, received_at: Instant) {
         let delay = Self::impairment(&self.table.borrow().faults, &self.ends).delay(&mut self.rng);
         self.open().await;
         sleep_until(received_at + delay).await;
     }
 
     /// Waits until the link is not partitioned. Cancel safe.
-    pub async fn open(&mut self) {
+    pub(crate) async fn open(&mut self) {
         let ends = self.ends;
         let is_open = self.table.wait_for(|table| !Self::impairment(&table.faults, &ends).is_cut).await.is_ok();
         // The injector was dropped, so the server is shutting down.

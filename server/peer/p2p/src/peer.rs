@@ -49,14 +49,14 @@ pub mod listener;
 pub mod log;
 pub mod metrics;
 pub mod observer;
-pub mod send_buffers;
+mod send_buffers;
 pub mod settling;
 pub mod state;
 pub mod status;
 pub mod totals;
 
 /// Time allowed for a graceful shutdown: notifying neighbours and flushing the journal.
-pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the command queue. A full queue applies backpressure to publishers.
 const COMMAND_QUEUE: usize = 256;
 

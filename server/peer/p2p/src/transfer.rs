@@ -91,7 +91,7 @@ pub struct Transfer {
 }
 
 /// Rejects a transfer connection to a metadata-only peer with a goodbye message.
-pub async fn decline(connection: Connection) {
+pub(crate) async fn decline(connection: Connection) {
     let decline = async {
         let bulk = connection.detach()?.attach()?;
         // Unread input would cause a reset that discards the reply.
@@ -120,7 +120,7 @@ impl Transfer {
     }
 
     /// Hands an incoming connection to the transfer task.
-    pub fn take(&self, connection: Connection) {
+    pub(crate) fn take(&self, connection: Connection) {
         connection.keep_alive();
         // A connection that cannot move to the transfer runtime is closed.
         if let Ok(connection) = connection.detach() {
@@ -146,7 +146,7 @@ impl Transfer {
     }
 
     /// Returns the mailbox for notifying the transfer task of file and peer changes.
-    pub fn news(&self) -> &Mailbox {
+    pub(crate) fn news(&self) -> &Mailbox {
         &self.mailbox
     }
 }

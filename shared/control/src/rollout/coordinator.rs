@@ -16,7 +16,7 @@ use crate::wire::trial::{Candidate, Offer, Order, Progress, RolloutEnd, RolloutI
 /// How often a server renews the [`Pulse`] while any rollout is active.
 pub const HEARTBEAT_MS: u64 = 2000;
 /// A longer gap in the pulse means that no server was running.
-pub const OUTAGE_MS: u64 = 6000;
+const OUTAGE_MS: u64 = 6000;
 /// For a machine whose budget is not on record: four commands with the default timeout.
 const ASSUMED_BUDGET_MS: u64 = 240_000;
 const MAX_REASON_BYTES: usize = 2048;

@@ -161,7 +161,7 @@ pub fn end_stale_rollouts(ledger: &mut Ledger) {
 }
 
 /// Stores a rollout that has been changed, and gives the other members of its set the same progress.
-pub fn put_back(ledger: &mut Ledger, rollout: Rollout) {
+fn put_back(ledger: &mut Ledger, rollout: Rollout) {
     for member in &rollout.set {
         ledger
             .get_mut(&member.file)

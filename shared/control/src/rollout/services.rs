@@ -109,7 +109,7 @@ impl Services {
     }
 
     /// Returns whether a push of the name is staged.
-    pub fn has_policy(&self, name: NameKey) -> bool {
+    pub(crate) fn has_policy(&self, name: NameKey) -> bool {
         self.policies.contains_key(&name) || self.by_name.get(&name).is_some_and(|it| !it.policies.is_empty())
     }
 
@@ -121,7 +121,7 @@ impl Services {
 
     /// Returns the strictest limits for a change of `name` in the `declared` services, or else in unnamed ones. A `rollout`
     /// keeps the policy with which it began.
-    pub fn pace(&self, declared: &[String], name: NameKey, rollout: Option<&Policy>) -> Option<Pace> {
+    pub(crate) fn pace(&self, declared: &[String], name: NameKey, rollout: Option<&Policy>) -> Option<Pace> {
         let unreported = Extent::default();
         let services = declared.iter().filter_map(|service| self.declared.get(service));
         let mut parts: Vec<_> = services.flat_map(|it| it.names.iter().map(move |name| (*name, it))).collect();

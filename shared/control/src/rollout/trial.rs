@@ -40,7 +40,7 @@ impl Trial {
         }
     }
 
-    pub fn is_present(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_present(&self, now_ms: u64) -> bool {
         !self.is_away && (self.is_heard || now_ms.saturating_sub(self.heard_ms) <= SILENCE_MS)
     }
 
@@ -49,7 +49,7 @@ impl Trial {
         self.state == TrialState::Confirmed && !self.is_away
     }
 
-    pub fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         matches!(self.state, TrialState::Preparing | TrialState::Ready)
     }
 

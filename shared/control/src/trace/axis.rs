@@ -11,7 +11,7 @@ pub struct Axis {
 
 impl Axis {
     /// Returns a time axis that covers `last_ms` and ends at a round number, at least 100 ms.
-    pub fn until(last_ms: u64) -> Self {
+    pub(crate) fn until(last_ms: u64) -> Self {
         Self::from_decade(100, last_ms)
     }
 

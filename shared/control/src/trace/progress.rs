@@ -132,7 +132,7 @@ pub fn summary(counts: &RolloutCounts) -> String {
 ///
 /// Skipped machines receive it too, and the event stream only counts them. A machine that has downloaded or failed is
 /// expected; others make up the roster's count.
-pub fn announcement_times(view: &FileView) -> Vec<Option<u64>> {
+pub(crate) fn announcement_times(view: &FileView) -> Vec<Option<u64>> {
     let holders = || view.holders.iter().filter(|(_, held)| held.version == view.version);
     let is_expected = |peer| view.copies.contains_key(peer) || view.failures.contains(peer);
     let mut expected: Vec<_> = holders().filter(|(peer, _)| is_expected(*peer)).collect();

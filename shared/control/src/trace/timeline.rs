@@ -61,7 +61,7 @@ impl Timeline {
     }
 
     /// Returns the timeline of a delivery, with the server stages from `view`, or `None` if no times are known.
-    pub fn of_delivery(delivery: &DeliveryOut, view: Option<&FileView>) -> Option<Self> {
+    pub(crate) fn of_delivery(delivery: &DeliveryOut, view: Option<&FileView>) -> Option<Self> {
         let expected = || delivery.machines.iter().filter(|machine| machine.state != RolloutState::Skipped);
         let knows = sorted(expected().filter_map(|machine| machine.announced_ms));
         let holds = sorted(expected().filter_map(|machine| machine.stored_ms));

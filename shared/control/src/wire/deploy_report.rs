@@ -14,7 +14,7 @@ use crate::wire::vitals::Check;
 /// Maximum length of each text in a [`Definition`], and of a warning.
 pub const MAX_DEFINITION_BYTES: usize = 512;
 /// Where the deployment of a fleet configuration is defined.
-pub const CONFIG_FROM: &str = "config-from";
+pub(crate) const CONFIG_FROM: &str = "config-from";
 
 /// Replaces the machine's previous record of the name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

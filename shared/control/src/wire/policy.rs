@@ -6,8 +6,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-pub const MAX_STAGES: usize = 20;
-pub const MAX_SOAK_MS: u64 = 24 * 3_600_000;
+const MAX_STAGES: usize = 20;
+const MAX_SOAK_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -219,7 +219,7 @@ impl Stage {
     pub const ALL: Self = Self::Percent(100);
 
     /// Returns how many of `total` machines the stage covers, rounded up. `None` for a pause.
-    pub fn covers(self, total: usize) -> Option<usize> {
+    pub(crate) fn covers(self, total: usize) -> Option<usize> {
         match self {
             Self::Machines(count) => Some(count as usize),
             Self::Percent(percent) => Some((total * percent as usize).div_ceil(100)),

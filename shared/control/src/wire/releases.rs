@@ -10,7 +10,7 @@ use crate::wire::fleet_preview::FleetPreviewOut;
 use crate::wire::set::Companion;
 
 /// Maximum size of a message, in bytes of UTF-8.
-pub const MAX_MESSAGE_BYTES: usize = 1000;
+const MAX_MESSAGE_BYTES: usize = 1000;
 
 /// How content came to be published. Stored as JSON. Versions from older releases have an empty note.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

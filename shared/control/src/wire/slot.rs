@@ -219,14 +219,14 @@ impl SlotReport {
     }
 
     /// Returns how many of the services with these `declared` names have a live release of `name`.
-    pub fn count_live(&self, declared: &[String], name: NameKey) -> usize {
+    pub(crate) fn count_live(&self, declared: &[String], name: NameKey) -> usize {
         self.alike(declared, name).filter(|it| it.has_live(name)).count()
     }
 }
 
 impl Slot {
     /// Returns whether the machine cannot tell if it still holds the slot.
-    pub fn is_unread_in(&self, report: &SlotReport) -> bool {
+    pub(crate) fn is_unread_in(&self, report: &SlotReport) -> bool {
         report.unread.iter().any(|name| self.names.contains(name) || self.group.contains(name))
             || self.is_lost_in(report)
     }
@@ -235,7 +235,7 @@ impl Slot {
     ///
     /// Suppose that web-1 is drained, and restarts with a corrupt file. It reports no slot, but is still out of service. So
     /// this slot lasts until the machine has another, or has deployed the name again.
-    pub fn is_lost_in(&self, report: &SlotReport) -> bool {
+    pub(crate) fn is_lost_in(&self, report: &SlotReport) -> bool {
         let is_lost = |&(name, count): &(NameKey, usize)| {
             let lacks_it = |it: &ServiceReport| it.slot.is_none() && !it.has_live(name);
             report.alike(&self.declared, name).any(lacks_it) && report.count_live(&self.declared, name) < count

@@ -148,7 +148,7 @@ pub struct HoldOut {
 
 impl Claim {
     #[must_use]
-    pub fn merge(self, other: Self) -> Self {
+    pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             number: self.number.max(other.number),
             need: self.need.max(other.need),

@@ -87,7 +87,7 @@ pub struct Concerned {
 }
 
 impl VerdictState {
-    pub fn level(self) -> VerdictLevel {
+    pub(crate) fn level(self) -> VerdictLevel {
         match self {
             Self::Aborted | Self::Failed | Self::Unhealthy => VerdictLevel::Error,
             Self::Blocked

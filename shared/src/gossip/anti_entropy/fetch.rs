@@ -18,7 +18,7 @@ const TIME_SLICE: Duration = Duration::from_secs(30);
 
 /// Fetches missing catalogue or census entries from one neighbour at a time, and queues the rest.
 #[derive(Debug, Default)]
-pub struct Fetch {
+pub(crate) struct Fetch {
     current: Option<ActiveFetch>,
     /// Links to neighbours that also have entries this node lacks. They are reconciled after the current fetch.
     waiting: BTreeSet<(LinkId, Set)>,
@@ -38,7 +38,7 @@ struct ActiveFetch {
 
 /// Summary of one batch of catalogue or census entries that a neighbour sent during anti-entropy.
 #[derive(Debug, Clone, Copy)]
-pub struct Page {
+pub(crate) struct Page {
     pub set: Set,
     /// The key range and start key to request next, if the neighbour has more entries to send.
     pub rest: Option<(Prefix, Key)>,
@@ -48,7 +48,7 @@ pub struct Page {
 
 /// The outcome of fetching missing entries from one neighbour, whether completed or abandoned.
 #[derive(Debug, PartialEq, Eq)]
-pub struct FetchOutcome {
+pub(crate) struct FetchOutcome {
     pub link: LinkId,
     /// Whether the fetch added catalogue updates too old to reach this node's other neighbours by broadcast.
     pub news: bool,
@@ -58,7 +58,7 @@ pub struct FetchOutcome {
 
 impl Fetch {
     /// Queues requests for `link`. If a fetch from another neighbour is in progress, only marks `link` as waiting.
-    pub fn request(&mut self, link: LinkId, set: Set, wanted: Vec<Wanted>, now: Instant) {
+    pub(crate) fn request(&mut self, link: LinkId, set: Set, wanted: Vec<Wanted>, now: Instant) {
         if wanted.is_empty() {
             return;
         }
@@ -77,7 +77,7 @@ impl Fetch {
     }
 
     /// Returns the next request to send, unless the in-flight window is full.
-    pub fn poll_request(&mut self) -> Option<(LinkId, Set, Wanted)> {
+    pub(crate) fn poll_request(&mut self) -> Option<(LinkId, Set, Wanted)> {
         let current = self.current.as_mut().filter(|current| current.in_flight < WINDOW)?;
         let (set, wanted) = current.requests.pop_front()?;
         current.in_flight += 1;
@@ -85,7 +85,7 @@ impl Fetch {
     }
 
     /// Records that a page of requested entries arrived on `link`. Returns the outcome if the fetch is complete.
-    pub fn came(&mut self, link: LinkId, page: Page, now: Instant) -> Option<FetchOutcome> {
+    pub(crate) fn came(&mut self, link: LinkId, page: Page, now: Instant) -> Option<FetchOutcome> {
         let current = self.current.as_mut().filter(|current| current.link == link)?;
         current.in_flight = current.in_flight.saturating_sub(1);
         current.last_progress = now;
@@ -98,7 +98,7 @@ impl Fetch {
     }
 
     /// Removes a closed or timed-out link. Returns the outcome if this ends the current fetch.
-    pub fn gone(&mut self, link: LinkId) -> Option<FetchOutcome> {
+    pub(crate) fn gone(&mut self, link: LinkId) -> Option<FetchOutcome> {
         self.waiting.retain(|(waiting, _)| *waiting != link);
         self.current.as_ref().filter(|current| current.link == link)?;
         self.end()
@@ -106,7 +106,7 @@ impl Fetch {
 
     /// Returns the link of the current fetch and its deadline: the stall timeout or, if earlier and other neighbours
     /// are waiting, the end of its time slice.
-    pub fn until(&self) -> Option<(LinkId, Instant)> {
+    pub(crate) fn until(&self) -> Option<(LinkId, Instant)> {
         let current = self.current.as_ref()?;
         let stalled = current.last_progress + STALL_TIMEOUT;
         let until = if self.waiting.is_empty() { stalled } else { stalled.min(current.started + TIME_SLICE) };

@@ -13,7 +13,7 @@ use crate::wire::peer::Incarnation;
 
 /// Classifies the sender of a `Hello` that carries this node's own ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SameId {
+pub(crate) enum SameId {
     /// This node dialled itself.
     Itself,
     /// The sender started earlier, so this node goes on standby.
@@ -23,7 +23,7 @@ pub enum SameId {
 }
 
 /// Compares this node's incarnation with that of a sender with the same ID. The smaller incarnation is older.
-pub fn classify(theirs: Option<Incarnation>, mine: Incarnation) -> SameId {
+pub(crate) fn classify(theirs: Option<Incarnation>, mine: Incarnation) -> SameId {
     match theirs {
         Some(theirs) if theirs < mine => SameId::Older,
         Some(theirs) if theirs > mine => SameId::Younger,
@@ -32,7 +32,7 @@ pub fn classify(theirs: Option<Incarnation>, mine: Incarnation) -> SameId {
 }
 
 /// Whether a census record with this node's ID comes from a younger incarnation that may still be running.
-pub fn is_from_younger_duplicate(record: &Record, rt: &Runtime) -> bool {
+pub(crate) fn is_from_younger_duplicate(record: &Record, rt: &Runtime) -> bool {
     let incarnation = Incarnation { started: record.started, source: record.source };
     incarnation > rt.life && !record.left && !rt.leaving
 }

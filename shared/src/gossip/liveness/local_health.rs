@@ -11,29 +11,29 @@ use crate::time::Instant;
 
 /// Scheduling lag up to this value is ignored. Timers have millisecond resolution, and a busy machine delays processes
 /// by tens of milliseconds.
-pub const LAG_TOLERANCE: Duration = Duration::from_millis(50);
+pub(crate) const LAG_TOLERANCE: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Default)]
-pub struct LocalHealth {
+pub(crate) struct LocalHealth {
     recent_lag: DecayingMax,
     total_lag: Duration,
 }
 
 impl LocalHealth {
     /// Records a wake-up that was scheduled for `planned` and happened at `now`.
-    pub fn woken(&mut self, planned: Instant, now: Instant) {
+    pub(crate) fn woken(&mut self, planned: Instant, now: Instant) {
         let delay = now - planned;
         self.total_lag += delay;
         self.recent_lag.sample(delay, now);
     }
 
     /// Returns the recent peak scheduling lag, which timeouts must allow for.
-    pub fn slowness(&self, now: Instant) -> Duration {
+    pub(crate) fn slowness(&self, now: Instant) -> Duration {
         self.recent_lag.largest(now)
     }
 
     /// Returns the fraction of its uptime that this node was stalled, in thousandths.
-    pub fn load(&self, now: Instant) -> u16 {
+    pub(crate) fn load(&self, now: Instant) -> u16 {
         let share = self.total_lag.as_micros() * 1000 / u128::from(now.as_micros().max(1));
         u16::try_from(share.min(1000)).unwrap_or(1000)
     }

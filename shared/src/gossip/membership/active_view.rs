@@ -41,7 +41,7 @@ pub fn admits(purpose: Purpose, active: usize, config: &Views, reachability: imp
 /// A join evicts the newest neighbour, whose random walks have already started. Otherwise a contact node with many
 /// joins would have only recent joiners as neighbours, their walks would end among themselves, and the overlay's
 /// diameter would grow linearly.
-pub fn select_eviction(
+pub(crate) fn select_eviction(
     (newcomer, purpose): (LinkId, Purpose),
     links: &Links,
     config: &Views,

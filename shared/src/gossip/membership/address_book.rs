@@ -12,7 +12,7 @@ use crate::wire::peer::Purpose;
 
 /// A bounded set of peer addresses with their dial state and backoff.
 #[derive(Debug)]
-pub struct AddressBook {
+pub(crate) struct AddressBook {
     known: BTreeMap<SocketAddr, Contact>,
     /// Addresses that turned out to lead back to this node.
     own: BTreeSet<SocketAddr>,
@@ -50,7 +50,7 @@ enum DialState {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AddressPool {
+pub(crate) enum AddressPool {
     Passive,
     /// Addresses that failed or were evicted from the passive view. A last resort after mass failure.
     Reserve,
@@ -58,12 +58,12 @@ pub enum AddressPool {
 
 impl AddressBook {
     /// Creates an empty book for the node that listens on `own`.
-    pub fn new(own: SocketAddr, views: Views) -> Self {
+    pub(crate) fn new(own: SocketAddr, views: Views) -> Self {
         Self { known: BTreeMap::new(), own: [own].into(), views, last_loss: None, counts: Counts::default() }
     }
 
     /// Adds an address to the passive view, evicting another if the view is full. Returns whether the address was new.
-    pub fn learn(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) -> bool {
+    pub(crate) fn learn(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) -> bool {
         if !self.is_dialable(&addr) {
             return false;
         }
@@ -83,17 +83,17 @@ impl AddressBook {
     }
 
     /// Whether `addr` is a valid unicast address other than this node's own.
-    pub fn is_dialable(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn is_dialable(&self, addr: &SocketAddr) -> bool {
         let invalid = addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast();
         !invalid && !self.own.contains(addr)
     }
 
-    pub fn knows(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn knows(&self, addr: &SocketAddr) -> bool {
         self.known.contains_key(addr)
     }
 
     /// Whether the operator configured `addr` as a seed.
-    pub fn is_named(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn is_named(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|contact| contact.is_seed)
     }
 
@@ -103,24 +103,24 @@ impl AddressBook {
         seeds.map(|(addr, contact)| (*addr, (contact.state == DialState::Idle).then_some(contact.not_before)))
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
     /// Whether an address is being dialled or linked.
-    pub fn is_in_use(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn is_in_use(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|contact| contact.state != DialState::Idle)
     }
 
     /// Adds a configured seed address, which is never evicted.
-    pub fn name(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
+    pub(crate) fn name(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         self.learn(addr, now, rng);
         self.change(&addr, |contact| contact.is_seed = true);
     }
 
     /// Removes the address of a peer that left the overlay. A seed is only marked as failed, because any peer can claim
     /// an address as its own.
-    pub fn left(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
+    pub(crate) fn left(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         if self.is_named(&addr) {
             return self.lost(addr, now, rng);
         }
@@ -128,12 +128,12 @@ impl AddressBook {
     }
 
     /// Removes an address. Returns whether it was a configured seed.
-    pub fn forget(&mut self, addr: &SocketAddr) -> bool {
+    pub(crate) fn forget(&mut self, addr: &SocketAddr) -> bool {
         self.take(addr).is_some_and(|contact| contact.is_seed)
     }
 
     /// Marks `addr` as this node's own, so that it is not dialled again.
-    pub fn is_own(&mut self, addr: SocketAddr) {
+    pub(crate) fn is_own(&mut self, addr: SocketAddr) {
         self.take(&addr);
         // Only addresses dialled from the book reach this point.
         if self.own.len() < self.views.reserve {
@@ -142,7 +142,7 @@ impl AddressBook {
     }
 
     /// Marks `addr` as connected, which excludes it from dialling.
-    pub fn linked(&mut self, addr: SocketAddr, now: Instant) {
+    pub(crate) fn linked(&mut self, addr: SocketAddr, now: Instant) {
         if !self.is_dialable(&addr) {
             return;
         }
@@ -153,17 +153,17 @@ impl AddressBook {
         );
     }
 
-    pub fn dialling(&mut self, addr: SocketAddr, purpose: Purpose) {
+    pub(crate) fn dialling(&mut self, addr: SocketAddr, purpose: Purpose) {
         self.change(&addr, |contact| contact.state = DialState::Dialling(purpose));
     }
 
     /// Whether `addr` is known and neither connected nor being dialled.
-    pub fn is_idle(&self, addr: &SocketAddr) -> bool {
+    pub(crate) fn is_idle(&self, addr: &SocketAddr) -> bool {
         self.known.get(addr).is_some_and(|contact| contact.state == DialState::Idle)
     }
 
     /// Returns the purpose of the pending dial to `addr`.
-    pub fn purpose(&self, addr: &SocketAddr) -> Option<Purpose> {
+    pub(crate) fn purpose(&self, addr: &SocketAddr) -> Option<Purpose> {
         match self.known.get(addr)?.state {
             DialState::Dialling(purpose) => Some(purpose),
             DialState::Idle | DialState::Linked => None,
@@ -171,17 +171,17 @@ impl AddressBook {
     }
 
     /// Returns the number of pending dials to fill the active view.
-    pub fn seeking(&self) -> usize {
+    pub(crate) fn seeking(&self) -> usize {
         self.counts.seeking
     }
 
     /// Returns `addr` to the passive view after a graceful close or a rejection by a full peer.
-    pub fn released(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
+    pub(crate) fn released(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         self.back_off(addr, now, true, rng);
     }
 
     /// Moves `addr` to the reserve after a failed dial or a broken link.
-    pub fn lost(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
+    pub(crate) fn lost(&mut self, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         if self.known.get(&addr).is_some_and(|contact| contact.in_passive_view) {
             self.last_loss = Some(now);
         }
@@ -202,45 +202,45 @@ impl AddressBook {
     }
 
     /// Picks a random idle address whose backoff has expired.
-    pub fn pick(&self, pool: AddressPool, now: Instant, rng: &mut Rng) -> Option<SocketAddr> {
+    pub(crate) fn pick(&self, pool: AddressPool, now: Instant, rng: &mut Rng) -> Option<SocketAddr> {
         let due: Vec<SocketAddr> =
             self.idle(pool).filter(|(_, contact)| contact.not_before <= now).map(|(addr, _)| addr).collect();
         rng.pick(due)
     }
 
     /// Returns the earliest time at which an address in the pool may be dialled.
-    pub fn next_due(&self, pool: AddressPool) -> Option<Instant> {
+    pub(crate) fn next_due(&self, pool: AddressPool) -> Option<Instant> {
         self.idle(pool).map(|(_, contact)| contact.not_before).min()
     }
 
     /// Picks a random address among those that failed or left the passive view, ignoring backoff.
-    pub fn pick_reserve(&self, rng: &mut Rng) -> Option<SocketAddr> {
+    pub(crate) fn pick_reserve(&self, rng: &mut Rng) -> Option<SocketAddr> {
         rng.pick(self.idle(AddressPool::Reserve).map(|(addr, _)| addr).collect::<Vec<_>>())
     }
 
     /// Returns the interval between partition probes: 1/32 of the time since the last failure, within the configured
     /// bounds.
-    pub fn probe_pause(&self, now: Instant) -> Duration {
+    pub(crate) fn probe_pause(&self, now: Instant) -> Duration {
         let IntervalBounds { shortest, longest } = self.views.probe_every;
         self.last_loss.map_or(longest, |at| ((now - at) / 32).clamp(shortest, longest))
     }
 
     /// Returns up to `limit` random addresses from the passive view.
-    pub fn sample(&self, limit: usize, rng: &mut Rng) -> Vec<SocketAddr> {
+    pub(crate) fn sample(&self, limit: usize, rng: &mut Rng) -> Vec<SocketAddr> {
         rng.sample(self.passive_view().collect(), limit)
     }
 
-    pub fn passive_view(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(crate) fn passive_view(&self) -> impl Iterator<Item = SocketAddr> {
         self.idle(AddressPool::Passive).map(|(addr, _)| addr)
     }
 
     /// Returns the size of the passive view.
-    pub fn passive(&self) -> usize {
+    pub(crate) fn passive(&self) -> usize {
         self.counts.passive
     }
 
     /// All known addresses, neighbours included.
-    pub fn addrs(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(crate) fn addrs(&self) -> impl Iterator<Item = SocketAddr> {
         self.known.keys().copied()
     }
 

@@ -29,7 +29,7 @@ pub struct Contacts {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CloseKind {
+pub(crate) enum CloseKind {
     /// The link was closed gracefully, for example because an active view was full or the link was a duplicate.
     Peacefully,
     /// The remote peer failed or violated the protocol.
@@ -47,7 +47,7 @@ impl Contacts {
         Self { config, book, seed_hosts: SeedHosts::default(), failed: 0 }
     }
 
-    pub fn book(&self) -> &AddressBook {
+    pub(crate) fn book(&self) -> &AddressBook {
         &self.book
     }
 
@@ -65,7 +65,7 @@ impl Contacts {
     }
 
     /// Adds addresses to the passive view, skipping those of legacy peers.
-    pub fn learn(&mut self, addrs: Vec<SocketAddr>, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+    pub(crate) fn learn(&mut self, addrs: Vec<SocketAddr>, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         for addr in addrs {
             if !legacy_peers.knows(&addr) && self.book.learn(addr, rt.now, &mut rt.rng) {
                 rt.event(NodeEvent::Learned { addr });
@@ -77,7 +77,7 @@ impl Contacts {
     }
 
     /// Restores addresses saved before a restart, without emitting [`NodeEvent::Learned`].
-    pub fn recall(&mut self, addrs: &[SocketAddr], rt: &mut Runtime) {
+    pub(crate) fn recall(&mut self, addrs: &[SocketAddr], rt: &mut Runtime) {
         for addr in addrs {
             self.book.learn(*addr, rt.now, &mut rt.rng);
         }
@@ -85,34 +85,34 @@ impl Contacts {
     }
 
     /// Adds a seed address and starts looking for neighbours.
-    pub fn named(&mut self, addr: SocketAddr, rt: &mut Runtime) {
+    pub(crate) fn named(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         self.pin(addr, rt);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
     /// Marks an already connected address as a seed.
-    pub fn pin(&mut self, addr: SocketAddr, rt: &mut Runtime) {
+    pub(crate) fn pin(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         self.book.name(addr, rt.now, &mut rt.rng);
     }
 
     /// Adds a seed host name and starts looking for neighbours.
-    pub fn host_named(&mut self, name: HostName, rt: &mut Runtime) {
+    pub(crate) fn host_named(&mut self, name: HostName, rt: &mut Runtime) {
         self.seed_hosts.add(name);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
     /// Removes an address. Returns whether it was a configured seed.
-    pub fn forget(&mut self, addr: &SocketAddr) -> bool {
+    pub(crate) fn forget(&mut self, addr: &SocketAddr) -> bool {
         self.book.forget(addr)
     }
 
     /// Marks `addr` as this node's own, so that it is not dialled again.
-    pub fn is_own(&mut self, addr: SocketAddr) {
+    pub(crate) fn is_own(&mut self, addr: SocketAddr) {
         self.book.is_own(addr);
     }
 
     /// Learns `addr` and probes it, unless it is already connected or being dialled.
-    pub fn look_up(&mut self, addr: SocketAddr, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+    pub(crate) fn look_up(&mut self, addr: SocketAddr, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         self.book.learn(addr, rt.now, &mut rt.rng);
         if self.book.is_idle(&addr) {
             self.dial(addr, Purpose::Probe, legacy_peers, rt);
@@ -120,7 +120,7 @@ impl Contacts {
     }
 
     /// Dials peers until neighbours and pending dials reach the target size of the active view.
-    pub fn seek(&mut self, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+    pub(crate) fn seek(&mut self, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         let now = rt.now;
         let is_isolated = rt.links.active() == 0;
         let purpose = if is_isolated { Purpose::Join } else { Purpose::Neighbour };
@@ -183,7 +183,7 @@ impl Contacts {
     }
 
     /// Returns the number of neighbours plus pending neighbour requests.
-    pub fn under_way(&self, rt: &Runtime) -> usize {
+    pub(crate) fn under_way(&self, rt: &Runtime) -> usize {
         rt.links.active() + self.pending_requests(rt)
     }
 
@@ -202,7 +202,7 @@ impl Contacts {
 
     /// Schedules a prompt join attempt if the node is isolated. Called when a legacy peer, possibly its only source of
     /// addresses, supplies new ones.
-    pub fn seek_alone(&self, rt: &mut Runtime) {
+    pub(crate) fn seek_alone(&self, rt: &mut Runtime) {
         if rt.links.active() == 0 {
             let delay = self.config.redial.delay(0, &mut rt.rng);
             rt.deadlines.hasten(Deadline::Seek, rt.now + delay);
@@ -210,13 +210,13 @@ impl Contacts {
     }
 
     /// Resets the backoff and looks for a neighbour immediately.
-    pub fn seek_anew(&mut self, rt: &mut Runtime) {
+    pub(crate) fn seek_anew(&mut self, rt: &mut Runtime) {
         self.failed = 0;
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
     /// Backs off after a failed attempt to find a neighbour.
-    pub fn seek_later(&mut self, rt: &mut Runtime) {
+    pub(crate) fn seek_later(&mut self, rt: &mut Runtime) {
         self.failed = self.failed.saturating_add(1);
         let delay = self.config.seek.delay(self.failed, &mut rt.rng) / 4;
         rt.deadlines.set(Deadline::Seek, rt.now + delay);
@@ -224,19 +224,19 @@ impl Contacts {
     }
 
     /// Tries the next candidate neighbour immediately after a dial reached a legacy peer.
-    pub fn found_an_original(&mut self, rt: &mut Runtime) {
+    pub(crate) fn found_an_original(&mut self, rt: &mut Runtime) {
         self.failed = self.failed.saturating_add(1);
         rt.deadlines.set(Deadline::Seek, rt.now);
     }
 
     /// Delays further dials after a join, so that its `ForwardJoin` walks can finish. They find better neighbours than
     /// the contact node's own, even if the contact has since evicted this node.
-    pub fn await_walks(&self, joined: Instant, rt: &mut Runtime) {
+    pub(crate) fn await_walks(&self, joined: Instant, rt: &mut Runtime) {
         rt.deadlines.set(Deadline::Seek, rt.now.max(joined + self.config.join_patience));
     }
 
     /// Dials `addr`, unless it belongs to a legacy peer: [`LegacyPeers`] dials those.
-    pub fn dial(&mut self, addr: SocketAddr, purpose: Purpose, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+    pub(crate) fn dial(&mut self, addr: SocketAddr, purpose: Purpose, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         if legacy_peers.knows(&addr) {
             return;
         }
@@ -255,7 +255,7 @@ impl Contacts {
     }
 
     /// Marks `addr` as failed and, unless the dial was a partition probe, tries the next candidate neighbour.
-    pub fn dial_failed(&mut self, addr: SocketAddr, rt: &mut Runtime) {
+    pub(crate) fn dial_failed(&mut self, addr: SocketAddr, rt: &mut Runtime) {
         let probe = self.book.purpose(&addr) == Some(Purpose::Probe);
         self.book.lost(addr, rt.now, &mut rt.rng);
         self.hasten_probe(rt);
@@ -267,7 +267,7 @@ impl Contacts {
 
     /// Handles a connection made through a seed host name. Returns whether to keep it: false if the resolved address is
     /// already in use or is this node's own.
-    pub fn name_reached(
+    pub(crate) fn name_reached(
         &mut self,
         name: &HostName,
         addr: SocketAddr,
@@ -284,7 +284,7 @@ impl Contacts {
     }
 
     /// Reports a failed dial of a seed host name and schedules another attempt.
-    pub fn name_failed(&mut self, name: &HostName, reason: String, rt: &mut Runtime) {
+    pub(crate) fn name_failed(&mut self, name: &HostName, reason: String, rt: &mut Runtime) {
         rt.event(NodeEvent::Unreached { place: name.0.to_string(), reason, is_named: true });
         self.seed_hosts.failed(name);
         self.seek_soon(rt);
@@ -297,7 +297,7 @@ impl Contacts {
 
     /// Emits [`NodeEvent::Unreached`] for a failed or rejected dial, if the target is a seed or this node is isolated.
     /// Routine rejections (full view, duplicate link) are not reported.
-    pub fn not_taken(&self, addr: Option<SocketAddr>, reason: &Reason, rt: &mut Runtime) {
+    pub(crate) fn not_taken(&self, addr: Option<SocketAddr>, reason: &Reason, rt: &mut Runtime) {
         let Some(addr) = addr.filter(|_| !reason.is_no_fault() && !rt.leaving) else { return };
         let name = self.seed_hosts.that_led_to(&addr);
         let is_named = self.is_seed(&addr);
@@ -309,7 +309,7 @@ impl Contacts {
     }
 
     /// Records a new neighbour that advertises `addr`. `dialled` is the address that this node dialled, if any.
-    pub fn linked(&mut self, addr: SocketAddr, dialled: Option<SocketAddr>, rt: &mut Runtime) {
+    pub(crate) fn linked(&mut self, addr: SocketAddr, dialled: Option<SocketAddr>, rt: &mut Runtime) {
         if let Some(alias) = dialled.filter(|dialled| *dialled != addr && !self.book.is_named(dialled)) {
             self.book.forget(&alias);
         }
@@ -323,7 +323,7 @@ impl Contacts {
     }
 
     /// Records alternative addresses of the peer on `link`, so that they are not dialled while the link is open.
-    pub fn is_also_at(&mut self, link: LinkId, addrs: [Option<SocketAddr>; 2], rt: &mut Runtime) {
+    pub(crate) fn is_also_at(&mut self, link: LinkId, addrs: [Option<SocketAddr>; 2], rt: &mut Runtime) {
         let Some(link) = rt.links.get_mut(link) else { return };
         let announced = link.role.peer().map(|(_, addr)| addr);
         for addr in addrs.into_iter().flatten() {
@@ -342,7 +342,7 @@ impl Contacts {
     }
 
     /// Updates the address book after the link to `addr` closes.
-    pub fn unlinked(&mut self, addr: SocketAddr, close_kind: CloseKind, rt: &mut Runtime) {
+    pub(crate) fn unlinked(&mut self, addr: SocketAddr, close_kind: CloseKind, rt: &mut Runtime) {
         match close_kind {
             CloseKind::Peacefully => self.book.released(addr, rt.now, &mut rt.rng),
             CloseKind::Broken => self.book.lost(addr, rt.now, &mut rt.rng),
@@ -352,7 +352,7 @@ impl Contacts {
 
     /// Dials one peer outside the active view to heal a possible partition. Prefers the reserve, then seed host names,
     /// then the passive view.
-    pub fn probe(&mut self, census: &Census, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
+    pub(crate) fn probe(&mut self, census: &Census, legacy_peers: &LegacyPeers, rt: &mut Runtime) {
         let (now, delay) = (rt.now, self.book.probe_pause(rt.now));
         rt.deadlines.set(Deadline::Probe, now + rt.rng.duration(delay / 2, delay));
         if rt.leaving {
@@ -389,7 +389,7 @@ impl Contacts {
     }
 
     /// Brings the next partition probe forward after a peer failure.
-    pub fn hasten_probe(&self, rt: &mut Runtime) {
+    pub(crate) fn hasten_probe(&self, rt: &mut Runtime) {
         let delay = self.book.probe_pause(rt.now);
         let delay = rt.rng.duration(delay / 2, delay);
         rt.deadlines.hasten(Deadline::Probe, rt.now + delay);

@@ -11,7 +11,7 @@ use crate::time::Instant;
 use crate::wire::peer::Purpose;
 
 #[derive(Debug, Default)]
-pub struct SeedHosts {
+pub(crate) struct SeedHosts {
     known: BTreeMap<HostName, SeedHost>,
 }
 
@@ -27,22 +27,22 @@ struct SeedHost {
 }
 
 impl SeedHosts {
-    pub fn add(&mut self, name: HostName) {
+    pub(crate) fn add(&mut self, name: HostName) {
         self.known.entry(name).or_default();
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.known.is_empty()
     }
 
     /// Picks the due host name with the fewest failures, skipping those whose last address is `in_use`.
-    pub fn pick(&self, now: Instant, in_use: impl Fn(&SocketAddr) -> bool) -> Option<HostName> {
+    pub(crate) fn pick(&self, now: Instant, in_use: impl Fn(&SocketAddr) -> bool) -> Option<HostName> {
         let due = self.idle(in_use).filter(|(_, name)| name.not_before <= now);
         due.min_by_key(|(_, name)| name.failures).map(|(name, _)| name.clone())
     }
 
     /// Returns the earliest time at which a host name may be dialled.
-    pub fn next_due(&self, in_use: impl Fn(&SocketAddr) -> bool) -> Option<Instant> {
+    pub(crate) fn next_due(&self, in_use: impl Fn(&SocketAddr) -> bool) -> Option<Instant> {
         self.idle(in_use).map(|(_, name)| name.not_before).min()
     }
 
@@ -52,7 +52,13 @@ impl SeedHosts {
     }
 
     /// Marks `name` as being dialled and advances its backoff.
-    pub fn dialling(&mut self, name: &HostName, purpose: Purpose, now: Instant, (backoff, rng): (Backoff, &mut Rng)) {
+    pub(crate) fn dialling(
+        &mut self,
+        name: &HostName,
+        purpose: Purpose,
+        now: Instant,
+        (backoff, rng): (Backoff, &mut Rng),
+    ) {
         if let Some(name) = self.known.get_mut(name) {
             name.dialling = Some(purpose);
             name.not_before = now + backoff.delay(name.failures, rng);
@@ -60,33 +66,33 @@ impl SeedHosts {
         }
     }
 
-    pub fn failed(&mut self, name: &HostName) {
+    pub(crate) fn failed(&mut self, name: &HostName) {
         if let Some(name) = self.known.get_mut(name) {
             name.dialling = None;
         }
     }
 
     /// Records that dialling `name` connected to `addr`. Returns the purpose of the dial.
-    pub fn reached(&mut self, name: &HostName, addr: SocketAddr) -> Option<Purpose> {
+    pub(crate) fn reached(&mut self, name: &HostName, addr: SocketAddr) -> Option<Purpose> {
         let name = self.known.get_mut(name)?;
         name.addr = Some(addr);
         name.dialling.take()
     }
 
     /// Returns the host name that last resolved to `addr`.
-    pub fn that_led_to(&self, addr: &SocketAddr) -> Option<&HostName> {
+    pub(crate) fn that_led_to(&self, addr: &SocketAddr) -> Option<&HostName> {
         self.known.iter().find(|(_, name)| name.addr == Some(*addr)).map(|(name, _)| name)
     }
 
     /// Resets the failure count of the names that resolved to `addr`, which has become a neighbour.
-    pub fn settled(&mut self, addr: SocketAddr) {
+    pub(crate) fn settled(&mut self, addr: SocketAddr) {
         for name in self.known.values_mut().filter(|name| name.addr == Some(addr)) {
             name.failures = 0;
         }
     }
 
     /// Returns the number of pending dials to fill the active view.
-    pub fn seeking(&self) -> usize {
+    pub(crate) fn seeking(&self) -> usize {
         self.known.values().filter(|name| name.dialling.is_some_and(|purpose| purpose != Purpose::Probe)).count()
     }
 }

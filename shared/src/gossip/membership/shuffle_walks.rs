@@ -10,7 +10,7 @@ const MAX_WALKS: usize = 64;
 
 /// The shuffle walks that this node started or forwarded.
 #[derive(Debug, Default)]
-pub struct ShuffleWalks {
+pub(crate) struct ShuffleWalks {
     /// Shuffles started since the shuffle backoff was last reset.
     started: u32,
     return_paths: VecDeque<(u64, ReturnPath)>,
@@ -18,7 +18,7 @@ pub struct ShuffleWalks {
 
 /// Where to deliver a shuffle reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReturnPath {
+pub(crate) enum ReturnPath {
     /// This node started the shuffle.
     Here,
     /// Relay the reply on the link from which the shuffle arrived.
@@ -27,17 +27,17 @@ pub enum ReturnPath {
 
 impl ShuffleWalks {
     /// Returns the backoff exponent for the next shuffle. It jumps to the maximum after `soon` shuffles.
-    pub fn doublings(&self, soon: u32) -> u32 {
+    pub(crate) fn doublings(&self, soon: u32) -> u32 {
         if self.started < soon { self.started } else { u32::MAX }
     }
 
     /// Resets the shuffle backoff after the loss of a neighbour.
-    pub fn hasten(&mut self) {
+    pub(crate) fn hasten(&mut self) {
         self.started = self.started.min(1);
     }
 
     /// Records the start of a shuffle's random walk and returns the walk's random ID.
-    pub fn begin(&mut self, rng: &mut Rng) -> u64 {
+    pub(crate) fn begin(&mut self, rng: &mut Rng) -> u64 {
         self.started = self.started.saturating_add(1);
         let walk = rng.below(1 << 32);
         self.remember(walk, ReturnPath::Here);
@@ -45,7 +45,7 @@ impl ShuffleWalks {
     }
 
     /// Stores where to send the reply to a shuffle, evicting the oldest entry if the table is full.
-    pub fn remember(&mut self, walk: u64, path: ReturnPath) {
+    pub(crate) fn remember(&mut self, walk: u64, path: ReturnPath) {
         if self.return_paths.len() >= MAX_WALKS {
             self.return_paths.pop_front();
         }
@@ -53,7 +53,7 @@ impl ShuffleWalks {
     }
 
     /// Removes and returns the route for the reply to shuffle `walk`, if it is still stored.
-    pub fn back(&mut self, walk: u64) -> Option<ReturnPath> {
+    pub(crate) fn back(&mut self, walk: u64) -> Option<ReturnPath> {
         let index = self.return_paths.iter().position(|(known, _)| *known == walk)?;
         self.return_paths.remove(index).map(|(_, path)| path)
     }

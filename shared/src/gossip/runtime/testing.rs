@@ -4,7 +4,7 @@ use super::*;
 
 impl Runtime {
     /// Creates a test runtime for peer 100, ten minutes after its start, with neighbours and link IDs `1..=count`.
-    pub fn with_neighbours(count: u8) -> Self {
+    pub(crate) fn with_neighbours(count: u8) -> Self {
         let me = Identity {
             peer: crate::ids::PeerId([100; 32]),
             listen: std::net::SocketAddr::from(([10, 0, 0, 100], 1)),
@@ -21,7 +21,7 @@ impl Runtime {
     }
 
     /// Adds a neighbour on an inbound link.
-    pub fn add_neighbour(&mut self, number: u8) -> LinkId {
+    fn add_neighbour(&mut self, number: u8) -> LinkId {
         let link = LinkId(number.into());
         let addr = std::net::SocketAddr::from(([10, 0, 0, number], 1));
         self.links.open(link, addr, None, self.now);
@@ -31,16 +31,16 @@ impl Runtime {
     }
 
     /// Advances the clock.
-    pub fn pass(&mut self, time: Duration) {
+    pub(crate) fn pass(&mut self, time: Duration) {
         self.now = self.now + time;
     }
 
-    pub fn outputs(&mut self) -> Vec<Output> {
+    pub(crate) fn outputs(&mut self) -> Vec<Output> {
         std::iter::from_fn(|| self.poll_output()).collect()
     }
 
     /// Drains the outputs and returns the sent messages, each with its first recipient.
-    pub fn sent(&mut self) -> Vec<(LinkId, PeerMessage)> {
+    pub(crate) fn sent(&mut self) -> Vec<(LinkId, PeerMessage)> {
         let sent = |output| match output {
             Output::Send { to, message } => to.first().map(|to| (*to, message)),
             _ => None,

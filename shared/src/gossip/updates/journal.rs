@@ -15,13 +15,13 @@ pub struct Journal {
 
 impl Journal {
     /// Allocates the sequence number of the next write.
-    pub fn next_seq(&mut self) -> JournalSeq {
+    pub(crate) fn next_seq(&mut self) -> JournalSeq {
         self.last_issued = JournalSeq(self.last_issued.0 + 1);
         self.last_issued
     }
 
     /// Returns true if all writes so far are on disk. Otherwise queues the client's request until they are.
-    pub fn await_disk(&mut self, client: LinkId, request: u64) -> bool {
+    pub(crate) fn await_disk(&mut self, client: LinkId, request: u64) -> bool {
         let stored = self.last_durable >= self.last_issued;
         if !stored {
             self.awaiting_durability.entry((self.last_issued, client)).or_default().push(request);
@@ -31,7 +31,7 @@ impl Journal {
 
     /// Marks writes up to `seq` as durable and returns one client's requests that can now be acknowledged. Call
     /// repeatedly until it returns `None`.
-    pub fn poll_persisted(&mut self, seq: JournalSeq) -> Option<(LinkId, Vec<u64>)> {
+    pub(crate) fn poll_persisted(&mut self, seq: JournalSeq) -> Option<(LinkId, Vec<u64>)> {
         self.last_durable = self.last_durable.max(seq);
         let first = self.awaiting_durability.first_entry().filter(|first| first.key().0 <= seq)?;
         let ((_, client), requests) = first.remove_entry();

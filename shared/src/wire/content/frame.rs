@@ -14,7 +14,7 @@ use crate::wire::manifest::{MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LEVEL_BYTES, MAX_PA
 /// Maximum frame size, excluding the length prefix and trailing data. Fits one manifest page plus a header.
 pub const MAX_FRAME_BYTES: usize = MAX_LEVEL_BYTES + 64;
 /// The lowest message kind whose frame is followed by raw data.
-pub const FIRST_BULK: u8 = 128;
+const FIRST_BULK: u8 = 128;
 /// Maximum length of the raw data after a frame.
 pub const MAX_BULK_BYTES: u32 = MAX_CHUNK_BYTES;
 const LENGTH_BYTES: usize = 4;

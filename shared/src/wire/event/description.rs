@@ -10,7 +10,7 @@ use crate::wire::queue::ChangeKind;
 impl Event {
     /// Describes the event for the dashboard log and `grapevine watch`.
     #[expect(clippy::too_many_lines, reason = "one short arm per event kind")]
-    pub fn sentence(&self, names: &DisplayNames<'_>) -> String {
+    pub(crate) fn sentence(&self, names: &DisplayNames<'_>) -> String {
         let (peer_name, file_name) = (names.peer, names.file);
         match self {
             Self::FileStored { file, version, change, size_bytes, audience: _ } => {

@@ -35,7 +35,7 @@ pub struct Kind {
 }
 
 /// The lowest broadcast kind. Peers forward broadcasts of unknown kinds unchanged.
-pub const FIRST_BROADCAST: u8 = 128;
+const FIRST_BROADCAST: u8 = 128;
 
 /// Marks a message kind that can safely be lost.
 const LOSSY: bool = true;

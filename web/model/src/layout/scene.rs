@@ -12,7 +12,7 @@ use crate::layout::{Point, Polar, Size, Slots, count};
 use crate::small_map::SmallMap;
 
 /// Duration of a message's animation along one link. Real hops take under a millisecond, too fast to see.
-pub const HOP_MS: f64 = 550.0;
+const HOP_MS: f64 = 550.0;
 /// Maximum number of messages animated at once. An estimate of how many a viewer can distinguish.
 const PARTICLE_LIMIT: usize = 400;
 /// Fraction of its remaining distance that a node moves per millisecond: 90% in about a third of a second.

@@ -35,7 +35,7 @@ pub enum Status {
 
 impl Status {
     /// Returns a peer's status on the map.
-    pub fn of(peer: &PeerView) -> Self {
+    pub(crate) fn of(peer: &PeerView) -> Self {
         match (Self::from(peer.state), &peer.machine) {
             (Self::Unknown, None) if !peer.neighbours.is_empty() => Self::Indirect,
             (Self::Unknown, Some(machine)) if machine.state == MachineState::Stopped => Self::Stopped,
@@ -61,7 +61,7 @@ impl Status {
         }
     }
 
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         match self {
             Self::Local => "local peer",
             Self::Online => "online",
@@ -83,7 +83,7 @@ impl Status {
     }
 
     /// Returns the colour name: `ink`, `news`, `wait`, `bad` or `idle`.
-    pub fn tone(self) -> &'static str {
+    pub(crate) fn tone(self) -> &'static str {
         match self {
             Self::Local | Self::Online | Self::Origin | Self::Indirect => "ink",
             Self::Holding | Self::Downloading | Self::Announced => "news",

@@ -24,7 +24,7 @@ pub struct Zones {
 
 /// The slots of one zone.
 #[derive(Debug, Clone)]
-pub struct Sector {
+pub(crate) struct Sector {
     pub(super) name: String,
     pub(super) first: u32,
     pub(super) last: u32,

@@ -39,7 +39,7 @@ pub struct Lane {
 
 impl LabView {
     /// Applies a lab event. Other events are ignored.
-    pub fn apply(&mut self, entry: &Entry) {
+    pub(crate) fn apply(&mut self, entry: &Entry) {
         match &entry.event {
             Event::Lab { run, thread, step } => {
                 self.enter(run, entry.at_ms);
@@ -101,12 +101,12 @@ impl LabView {
 }
 
 /// Describes a step as the log does, omitting the text of a logged message.
-pub fn step_label(step: &LabStep) -> String {
+pub(crate) fn step_label(step: &LabStep) -> String {
     if let LabStep::Logged { .. } = step { "logged message".to_owned() } else { step.to_string() }
 }
 
 /// Returns the category that sets a step's colour: `wait`, `work`, `lock` or `done`.
-pub fn step_category(step: &LabStep) -> &'static str {
+pub(crate) fn step_category(step: &LabStep) -> &'static str {
     match step {
         LabStep::WaitsForPermit | LabStep::WaitsForPacket | LabStep::WaitsForLock => "wait",
         LabStep::Works

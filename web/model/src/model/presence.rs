@@ -20,7 +20,7 @@ impl Model {
     }
 
     /// Returns whether `machine` is listed as offline only because it has not reported since the server started.
-    pub fn is_reconnecting(&self, machine: &MachineView) -> bool {
+    pub(crate) fn is_reconnecting(&self, machine: &MachineView) -> bool {
         machine.state == MachineState::Offline && machine.addr.is_some() && self.awaits_machines()
     }
 

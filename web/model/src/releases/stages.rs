@@ -13,7 +13,7 @@ use crate::format::{counted, natural, seconds};
 pub type Remaining = fn(&str) -> u64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StageBox<'a> {
+pub(crate) struct StageBox<'a> {
     pub title: String,
     pub tone: Tone,
     pub is_current: bool,
@@ -22,7 +22,7 @@ pub struct StageBox<'a> {
 }
 
 /// Returns the machines in an order that does not depend on their states.
-pub fn by_name(release: &ReleaseOut) -> Vec<&ReleaseMachine> {
+pub(crate) fn by_name(release: &ReleaseOut) -> Vec<&ReleaseMachine> {
     let mut machines: Vec<_> = release.machines.iter().collect();
     machines.sort_by_cached_key(|machine| natural(&machine.name));
     machines
@@ -42,7 +42,7 @@ pub fn counts(machines: &[&ReleaseMachine]) -> Vec<(&'static str, u32)> {
 }
 
 /// A machine without a stage, such as one that is offline, is in the last.
-pub fn boxes<'a>(release: &'a ReleaseOut, stages: &StagesOut, remaining_s: Remaining) -> Vec<StageBox<'a>> {
+pub(crate) fn boxes<'a>(release: &'a ReleaseOut, stages: &StagesOut, remaining_s: Remaining) -> Vec<StageBox<'a>> {
     let all = by_name(release);
     let last = stages.policy.stages.len();
     let describe = |(number, stage): (usize, &Stage)| {

@@ -13,16 +13,16 @@ pub struct Line {
 }
 
 impl Line {
-    pub fn health(facts: &FleetFacts) -> Self {
+    pub(crate) fn health(facts: &FleetFacts) -> Self {
         Self { tone: facts.health_level().into(), text: capitalised(&facts.describe_health()) }
     }
 
-    pub fn runs(facts: &FleetFacts) -> Self {
+    pub(crate) fn runs(facts: &FleetFacts) -> Self {
         Self { tone: facts.runs_level().into(), text: facts.describe_runs() }
     }
 
     /// Says all that there is to say, for a view without the operation's own panel.
-    pub fn operation(facts: &FleetFacts) -> Option<Self> {
+    pub(crate) fn operation(facts: &FleetFacts) -> Option<Self> {
         let operation = facts.operation.as_ref()?;
         Some(Self::of(facts, operation, operation.wait.as_ref().map(Wait::cause)))
     }
@@ -42,7 +42,7 @@ impl Line {
     }
 
     /// Returns the text with a sign, so that success and failure differ by more than their colour.
-    pub fn marked(&self) -> String {
+    pub(crate) fn marked(&self) -> String {
         let mark = match self.tone {
             Tone::Bad => "✕ ",
             Tone::Good => "✓ ",

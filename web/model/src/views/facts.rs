@@ -22,7 +22,7 @@ pub fn lead(line: &Line) -> AnyView {
     view! { <p class="lead" data-tone=tone(line)>{line.marked()}</p> }.into_any()
 }
 
-pub fn phrase(line: &Line) -> AnyView {
+pub(crate) fn phrase(line: &Line) -> AnyView {
     view! { <span data-tone=tone(line)>{line.marked()}</span> }.into_any()
 }
 
@@ -50,7 +50,7 @@ fn health_segments(facts: &FleetFacts) -> Vec<Segment> {
     counts.into_iter().map(|(health, count)| (health.word(), health.word().to_owned(), *count)).collect()
 }
 
-pub fn health_bar(facts: &FleetFacts) -> AnyView {
+pub(crate) fn health_bar(facts: &FleetFacts) -> AnyView {
     bar(&health_segments(facts))
 }
 

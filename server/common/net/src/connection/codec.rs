@@ -46,7 +46,7 @@ impl Decoded {
 
 impl Codec {
     /// Buffers bytes received from the connection.
-    pub fn push(&mut self, bytes: &[u8]) {
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         match self {
             Self::Unknown { original } => {
                 let Some(first) = bytes.first() else { return };

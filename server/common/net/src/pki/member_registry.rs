@@ -34,7 +34,7 @@ pub struct EnrolledPeer {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MemberRecord {
+pub(crate) struct MemberRecord {
     pub role: Role,
     /// Enrolment time (RFC 3339).
     pub since: String,
@@ -96,7 +96,7 @@ pub(super) fn parse_labels(text: &str) -> Labels {
 }
 
 #[derive(Debug)]
-pub struct MemberRegistry(PathBuf);
+pub(crate) struct MemberRegistry(PathBuf);
 
 impl MemberRegistry {
     pub(super) fn new(records_dir: &Path) -> Self {

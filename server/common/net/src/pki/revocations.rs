@@ -126,7 +126,7 @@ impl Revocations {
     }
 
     /// Returns whether `machine` or this machine is revoked.
-    pub fn part(&self, machine: &PeerId) -> bool {
+    pub(crate) fn part(&self, machine: &PeerId) -> bool {
         self.has(machine) || self.has_own()
     }
 
@@ -140,7 +140,7 @@ impl Revocations {
     }
 
     /// Waits until `machine` or this machine is revoked.
-    pub async fn parted(&self, machine: &PeerId) {
+    pub(crate) async fn parted(&self, machine: &PeerId) {
         // Cannot fail: `self` owns the sender. The predicate runs under the channel's lock and must not borrow it
         // again.
         let is_over = |newest: &Option<_>| is_listed(newest.as_ref(), machine) || is_listed(newest.as_ref(), &self.own);
@@ -158,7 +158,7 @@ impl Revocations {
 
     /// Adopts a list received from a peer if it is newer. Returns `false` if its signature is invalid; stale lists are
     /// ignored unverified.
-    pub async fn take(self: &Arc<Self>, list: Arc<RevocationList>) -> bool {
+    pub(crate) async fn take(self: &Arc<Self>, list: Arc<RevocationList>) -> bool {
         // Another CA machine may have revoked members concurrently, in which case the lists are merged.
         let is_other = self.authority.read().key.is_some() && list.machines.iter().any(|machine| !self.has(machine));
         if !is_other && self.newest().is_some_and(|known| !list.replaces(&known)) {

@@ -17,7 +17,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 /// Wall-clock and CPU time, in seconds.
 #[derive(Debug, Clone, Copy, Default, Serialize)]
-pub struct Cost {
+pub(crate) struct Cost {
     pub wall: f64,
     /// CPU time summed over all processes.
     pub cpu: f64,

@@ -64,7 +64,7 @@ pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// Returns whether `Content-Length` is consistent with an upload of `size_bytes`.
-pub fn may_contain(headers: &HeaderMap, size_bytes: u64) -> bool {
+pub(crate) fn may_contain(headers: &HeaderMap, size_bytes: u64) -> bool {
     content_length(headers)
         .is_none_or(|bytes| (size_bytes..=size_bytes.saturating_add(MAX_OVERHEAD_BYTES)).contains(&bytes))
 }

@@ -28,7 +28,7 @@ pub(crate) fn check(headers: &HeaderMap) -> Result<Digests, ApiError> {
 ///
 /// # Errors
 /// Fails if `Content-Encoding` is anything other than `identity`.
-pub fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
+fn refuse_encoded(headers: &HeaderMap) -> Result<(), ApiError> {
     let codings = headers.get_all(header::CONTENT_ENCODING);
     let is_plain = codings.iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(b"identity"));
     if is_plain { Ok(()) } else { Err(ApiError::EncodedBody) }

@@ -24,14 +24,14 @@ const SCRIPTABLE_TYPES: [&str; 8] = [
 ];
 
 /// Returns the media type for a download, replacing scriptable types with `application/octet-stream`.
-pub fn safe_type(content_type: &str) -> &str {
+pub(crate) fn safe_type(content_type: &str) -> &str {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     let scriptable = SCRIPTABLE_TYPES.contains(&essence.as_str()) || essence.ends_with("+xml");
     if scriptable { "application/octet-stream" } else { content_type }
 }
 
 /// Formats `Content-Disposition` for a download (RFC 6266), with the exact name in `filename*` and an ASCII fallback.
-pub fn attachment(name: &str) -> String {
+pub(crate) fn attachment(name: &str) -> String {
     let plain: String =
         name.chars().map(|c| if c.is_ascii_graphic() && !"\"\\/%".contains(c) || c == ' ' { c } else { '_' }).collect();
     let exact = utf8_percent_encode(name, ESCAPED);
@@ -40,7 +40,7 @@ pub fn attachment(name: &str) -> String {
 
 /// The field name and file name of a `multipart/form-data` part (RFC 7578, section 4.2).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct FormField {
+pub(crate) struct FormField {
     pub name: Option<String>,
     pub filename: Option<String>,
 }
@@ -48,7 +48,7 @@ pub struct FormField {
 impl FormField {
     /// Parses a part's headers. Names are decoded as UTF-8, or else as Windows-1252. Some clients send
     /// `filename*` (RFC 8187) although forms should not; it overrides `filename`.
-    pub fn read(headers: &HeaderMap) -> Self {
+    pub(crate) fn read(headers: &HeaderMap) -> Self {
         let mut field = Self::default();
         let mut exact = None;
         let mut rest = headers.get(header::CONTENT_DISPOSITION).map(HeaderValue::as_bytes).unwrap_or_default();

@@ -11,8 +11,8 @@ use shared::ids::UserId;
 
 use crate::error::ApiError;
 
-pub const HEADER: &str = "idempotency-key";
-pub const REPLAYED_HEADER: &str = "idempotency-replayed";
+const HEADER: &str = "idempotency-key";
+pub(crate) const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// Maximum length of an idempotency key. A UUID needs 36 bytes.
 const MAX_KEY_BYTES: usize = 255;
 
@@ -32,7 +32,7 @@ impl InFlightKeys {
     ///
     /// # Errors
     /// Fails if the key is malformed or another upload is using it.
-    pub fn take(&self, headers: &HeaderMap, user: &UserId) -> Result<Option<KeyGuard>, ApiError> {
+    pub(crate) fn take(&self, headers: &HeaderMap, user: &UserId) -> Result<Option<KeyGuard>, ApiError> {
         let mut lines = headers.get_all(HEADER).iter();
         let Some(value) = lines.next() else { return Ok(None) };
         let key = value.to_str().ok().and_then(parse).filter(|_| lines.next().is_none());
@@ -55,7 +55,7 @@ impl InFlightKeys {
 }
 
 impl KeyGuard {
-    pub fn key(&self) -> &str {
+    pub(crate) fn key(&self) -> &str {
         &self.entry.1
     }
 }

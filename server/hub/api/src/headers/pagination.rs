@@ -12,7 +12,7 @@ const DEFAULT_PAGE_SIZE: u32 = 100;
 ///
 /// # Errors
 /// Fails if the size is zero or above the maximum.
-pub fn limit(requested: Option<u32>) -> Result<u32, ApiError> {
+pub(crate) fn limit(requested: Option<u32>) -> Result<u32, ApiError> {
     let limit = requested.unwrap_or(DEFAULT_PAGE_SIZE);
     if (1..=MAX_PAGE_SIZE).contains(&limit) {
         Ok(limit)
@@ -22,7 +22,7 @@ pub fn limit(requested: Option<u32>) -> Result<u32, ApiError> {
 }
 
 /// Returns the query string fragment that selects `sort`.
-pub fn order(sort: FileOrder) -> &'static str {
+pub(crate) fn order(sort: FileOrder) -> &'static str {
     match sort {
         FileOrder::Newest => "",
         FileOrder::Name => "&sort=name",
@@ -31,7 +31,7 @@ pub fn order(sort: FileOrder) -> &'static str {
 }
 
 /// Formats `&name=value` with URL encoding, or an empty string if there is no value.
-pub fn parameter(name: &str, value: Option<&str>) -> String {
+pub(crate) fn parameter(name: &str, value: Option<&str>) -> String {
     let encoded = |value: &str| url::form_urlencoded::byte_serialize(value.as_bytes()).collect::<String>();
     value.map(|value| format!("&{name}={}", encoded(value))).unwrap_or_default()
 }
@@ -39,7 +39,7 @@ pub fn parameter(name: &str, value: Option<&str>) -> String {
 /// Truncates `entries` to `limit` and returns a `Link` header if more remain.
 ///
 /// Callers fetch `limit + 1` entries. `next` builds the next page's URL from the last entry kept.
-pub fn paginate<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> String) -> HeaderMap {
+pub(crate) fn paginate<T>(entries: &mut Vec<T>, limit: u32, next: impl FnOnce(&T) -> String) -> HeaderMap {
     let length = usize::try_from(limit).unwrap_or(usize::MAX);
     let has_more = entries.len() > length;
     entries.truncate(length);

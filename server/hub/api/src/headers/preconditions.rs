@@ -28,7 +28,7 @@ pub(crate) fn is_cached(headers: &HeaderMap, file: &FileRecord, previous_ms: Opt
 ///
 /// # Errors
 /// Returns 412 if a precondition fails, or 428 if `If-Match` is missing.
-pub fn for_write(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
+pub(crate) fn for_write(headers: &HeaderMap, file: &FileRecord) -> Result<Precondition, ApiError> {
     check_if_match(headers, file.version, file.stored_ms / 1000)?;
     let others =
         Tags::read(headers, &header::IF_NONE_MATCH).map_or(Versions::OneOf(Vec::new()), |tags| tags.weak_versions());
@@ -48,13 +48,13 @@ pub(crate) fn optional(headers: &HeaderMap) -> Precondition {
 
 /// Returns the preconditions if they match the previous version, in which case the request may be a retry of the latest
 /// write.
-pub fn for_retried_write(headers: &HeaderMap, file: &FileRecord) -> Option<Precondition> {
+pub(crate) fn for_retried_write(headers: &HeaderMap, file: &FileRecord) -> Option<Precondition> {
     for_write(headers, &FileRecord { version: file.version.previous()?, ..file.clone() }).ok()
 }
 
 /// Evaluates `If-Range`. A date never matches: two versions can share a second, so it is not a strong validator
 /// (section 8.8.2.2). Sending the whole file is always correct.
-pub fn if_range_matches(headers: &HeaderMap, version: Version) -> bool {
+pub(crate) fn if_range_matches(headers: &HeaderMap, version: Version) -> bool {
     match headers.get(header::IF_RANGE) {
         None => true,
         Some(value) => Tag::parse(value.as_bytes()).and_then(|tag| tag.strong_version()) == Some(version),

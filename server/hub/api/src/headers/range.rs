@@ -12,7 +12,7 @@ use crate::error::ApiError;
 ///
 /// # Errors
 /// Fails if the range is outside the file.
-pub fn requested(headers: &HeaderMap, size_bytes: u64) -> Result<Option<Range<u64>>, ApiError> {
+pub(crate) fn requested(headers: &HeaderMap, size_bytes: u64) -> Result<Option<Range<u64>>, ApiError> {
     let mut lines = headers.get_all(header::RANGE).iter();
     let (Some(value), None) = (lines.next(), lines.next()) else { return Ok(None) };
     // No range fits an empty file, but clients do not expect 416. Serve it whole, as other servers do.

@@ -9,7 +9,7 @@ use crate::error::ApiError;
 ///
 /// # Errors
 /// Fails if the header is repeated.
-pub fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a HeaderValue>, ApiError> {
+pub(crate) fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a HeaderValue>, ApiError> {
     let mut lines = headers.get_all(name).iter();
     let first = lines.next();
     match lines.next() {

@@ -177,7 +177,7 @@ impl Actor {
 
 /// Authenticates requests by token, session or trusted proxy header. Clones share state.
 #[derive(Debug, Clone)]
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     accounts: AccountRegistry,
     pub(crate) sessions: Sessions,
     /// Counts invalid tokens per client address.
@@ -188,7 +188,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    pub fn new(accounts: AccountRegistry, uses_tls: bool, proxies: Proxies) -> Self {
+    pub(crate) fn new(accounts: AccountRegistry, uses_tls: bool, proxies: Proxies) -> Self {
         let audit = accounts.dir().map(AuditLog::new);
         let failures = Arc::new(RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW));
         Self { sessions: Sessions::load(accounts.clone()), accounts, failures, uses_tls, proxies, audit }
@@ -357,7 +357,7 @@ impl<S: Sync> FromRequestParts<S> for StatusScope {
 
 /// Extractor for the user on whose behalf the request runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Caller(pub UserId);
+pub(crate) struct Caller(pub UserId);
 
 impl<S: Sync> FromRequestParts<S> for Caller {
     type Rejection = ApiError;

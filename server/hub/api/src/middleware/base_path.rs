@@ -13,7 +13,7 @@ use axum::middleware::{self, Next};
 use crate::public_url::BasePath;
 
 /// Serves `routes` both with and without the `base` prefix.
-pub fn serve_under(base: BasePath, routes: Router) -> Router {
+pub(crate) fn serve_under(base: BasePath, routes: Router) -> Router {
     if base.is_root() {
         return routes;
     }

@@ -23,7 +23,7 @@ const MAX_ETAG_BODY_BYTES: usize = 2 << 20;
 pub(crate) struct Describes(pub(crate) Version);
 
 /// Sets `Cache-Control`, `Vary` and `ETag` on the response.
-pub async fn apply(request: Request, next: Next) -> Response<Body> {
+pub(crate) async fn apply(request: Request, next: Next) -> Response<Body> {
     // HEAD responses still have their body here; it is dropped later.
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let scope = CacheScope::of(request.uri().path(), is_read);

@@ -36,7 +36,7 @@ const MAX_DIGEST_WAIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct VersionQuery {
+pub(crate) struct VersionQuery {
     /// Version to download. Defaults to the latest.
     version: Option<u64>,
     /// Alternative to `X-User-Id`, for links.

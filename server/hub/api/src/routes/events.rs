@@ -23,7 +23,7 @@ use crate::visibility::Visibility;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct EventsQuery {
+pub(crate) struct EventsQuery {
     /// Page size, from 1 to 500. Defaults to 100.
     limit: Option<u32>,
     /// Return only events with a lower sequence number.

@@ -29,7 +29,7 @@ use crate::{AppState, etag, file_cursor, file_id, publishing, rollout_view};
 /// The multipart body of an upload.
 #[derive(Debug, ToSchema)]
 #[expect(dead_code, reason = "only describes the OpenAPI schema; uploads are parsed as a stream")]
-pub struct UploadForm {
+pub(crate) struct UploadForm {
     /// The file to upload.
     #[schema(value_type = String, format = Binary)]
     uploaded: Vec<u8>,
@@ -39,7 +39,7 @@ pub struct UploadForm {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct ListQuery {
+pub(crate) struct ListQuery {
     /// Page size, from 1 to 500. Defaults to 100.
     pub(crate) limit: Option<u32>,
     /// Start the page after the file with this ID.

@@ -26,7 +26,7 @@ use crate::{AppState, file_id};
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct HistoryQuery {
+pub(crate) struct HistoryQuery {
     /// Page size, from 1 to 500. Defaults to 100.
     limit: Option<u32>,
     /// Return only versions older than this one.

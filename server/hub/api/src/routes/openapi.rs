@@ -14,7 +14,7 @@ use crate::middleware::cache;
 use crate::public_url::BasePath;
 
 /// Returns the document's metadata and shared components, without any paths.
-pub fn base_document() -> OpenApi {
+pub(crate) fn base_document() -> OpenApi {
     let mut components = Components::new();
     let user = ApiKey::Header(ApiKeyValue::with_description("X-User-Id", "ID of the requesting user"));
     components.add_security_scheme("user", SecurityScheme::ApiKey(user));
@@ -28,7 +28,7 @@ pub fn base_document() -> OpenApi {
 
 /// Sets the server URL, prefixes operation IDs with their tag to make them unique, and adds the common responses and
 /// the problem schema.
-pub fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
+pub(crate) fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
     api.servers = Some(vec![Server::new(base_path.to_string())]);
     // OpenAPI has no syntax for axum's wildcard parameters.
     let paths = std::mem::take(&mut api.paths.paths).into_iter();
@@ -111,7 +111,7 @@ fn add_problem(response: &mut Response) {
 }
 
 /// Serves `/openapi.json` and the Swagger UI at `/docs`.
-pub fn pages<S: Clone + Send + Sync + 'static>(api: OpenApi) -> Router<S> {
+pub(crate) fn pages<S: Clone + Send + Sync + 'static>(api: OpenApi) -> Router<S> {
     // A relative URL works under any base path.
     let config = Config::from("../openapi.json").validator_url("none");
     csp::apply(csp::api_docs(), SwaggerUi::new("/docs").url("/openapi.json", api).config(config).into())

@@ -61,7 +61,7 @@ pub(crate) async fn start(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct RemoveQuery {
+pub(crate) struct RemoveQuery {
     /// Permanently delete a stopped peer and its data. The peer cannot rejoin.
     #[serde(default)]
     forget: bool,

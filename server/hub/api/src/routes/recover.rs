@@ -21,7 +21,7 @@ use crate::routes::files::run_to_completion;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct RecoverQuery {
+pub(crate) struct RecoverQuery {
     /// ID of a permanently lost server whose files this server should adopt. Defaults to this server's ID.
     origin: Option<String>,
 }

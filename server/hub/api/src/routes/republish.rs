@@ -18,7 +18,7 @@ use crate::routes::files::run_to_completion;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct RepublishQuery {
+pub(crate) struct RepublishQuery {
     /// Republish only versions stored at or after this RFC 3339 time. Defaults to all.
     since: Option<String>,
 }

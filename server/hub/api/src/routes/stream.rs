@@ -50,7 +50,7 @@ const SNAPSHOT_RELEASES: usize = 100;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
-pub struct StreamQuery {
+pub(crate) struct StreamQuery {
     /// To resume a stream, the `began_ms` of its snapshot. Use together with `after`.
     began_ms: Option<u64>,
     /// To resume a stream, the sequence number of the last entry received.

@@ -104,16 +104,16 @@ impl Amqp {
     }
 
     /// Watches the reason why RabbitMQ is blocking publishers (low memory or disk), if it is.
-    pub fn alarm(&self) -> watch::Receiver<Option<String>> {
+    pub(crate) fn alarm(&self) -> watch::Receiver<Option<String>> {
         self.alarm.subscribe()
     }
 
-    pub fn queue(&self) -> &str {
+    pub(crate) fn queue(&self) -> &str {
         self.queue.as_str()
     }
 
     /// Returns the `rabbitmqctl` command that deletes `queue`.
-    pub fn removal(&self, queue: &str) -> String {
+    pub(crate) fn removal(&self, queue: &str) -> String {
         topology::delete_command(queue, self.nodes.vhost())
     }
 
@@ -121,7 +121,7 @@ impl Amqp {
     ///
     /// # Errors
     /// Fails if the broker is unreachable.
-    pub async fn inspector(&self) -> Result<Inspector, BrokerError> {
+    pub(crate) async fn inspector(&self) -> Result<Inspector, BrokerError> {
         let (connection, channel) = self.connect("grapevine inspection").await?;
         let dead_letters = Box::pin(DeadLetters::open(&connection, self)).await?;
         let mut inspector = Inspector::new(connection, channel, self.queue.clone(), dead_letters);

@@ -16,7 +16,7 @@ use rustix::fs::statvfs;
 use rustix::io::Errno;
 use tracing::{info, warn};
 
-pub const RESERVE_FILE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 /// Delay before retrying a failed allocation of the reserve.
 const RETRY_AFTER: Duration = Duration::from_mins(1);
 /// Buffer for filling the reserve file where `fallocate` is unsupported.
@@ -45,7 +45,7 @@ struct Reserve {
 
 impl DiskSpace {
     /// Starts tracking `dir`, releasing an existing reserve immediately if the disk is full. Performs blocking I/O.
-    pub fn open(dir: &Path, reserve_bytes: u64) -> Self {
+    pub(crate) fn open(dir: &Path, reserve_bytes: u64) -> Self {
         let reserve_file = dir.join(RESERVE_FILE);
         let space = Self {
             dir: dir.to_owned(),
@@ -62,7 +62,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// Fails if free space cannot be queried or the reserve cannot be allocated.
-    pub fn tend(&self) -> Result<(), BlobError> {
+    pub(crate) fn tend(&self) -> Result<(), BlobError> {
         let mut reserve = self.reserve.lock();
         let (free, margin) = (self.free()?, self.margin());
         let mut allocated = Ok(());
@@ -79,12 +79,12 @@ impl DiskSpace {
     }
 
     /// Returns whether free space is so low that all uploads are refused.
-    pub fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
     }
 
     /// Returns the condition message to show while [`DiskSpace::is_low`] is true.
-    pub fn explain(&self) -> String {
+    pub(crate) fn explain(&self) -> String {
         let mib = self.with_reserve(self.margin()).div_ceil(1 << 20);
         let dir = self.dir.display();
         let rest = if self.total().is_ok_and(|total| total < self.margin()) {
@@ -99,7 +99,7 @@ impl DiskSpace {
     }
 
     /// Releases the reserve if the disk is full. Call before a small write that must succeed. Performs blocking I/O.
-    pub fn make_room(&self) {
+    pub(crate) fn make_room(&self) {
         // If the query fails, let the write itself report any problem.
         if self.free().is_ok_and(|free| free < self.margin()) {
             self.release(&mut self.reserve.lock());
@@ -111,7 +111,7 @@ impl DiskSpace {
     ///
     /// # Errors
     /// Returns [`BlobError::NoRoom`], or an I/O error if free space cannot be queried.
-    pub fn admit(&self, bytes: u64) -> Result<(), BlobError> {
+    pub(crate) fn admit(&self, bytes: u64) -> Result<(), BlobError> {
         if self.is_low() { Err(BlobError::NoRoom) } else { self.check(bytes) }
     }
 

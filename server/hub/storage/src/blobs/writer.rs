@@ -227,7 +227,7 @@ impl BlobWriter {
         Ok(())
     }
 
-    pub fn received_bytes(&self) -> u64 {
+    pub(crate) fn received_bytes(&self) -> u64 {
         self.received_bytes
     }
 

@@ -9,8 +9,8 @@ use uuid::Uuid;
 use crate::database::SharedDb;
 use crate::sql::{Sql, json_list};
 
-pub const ACCOUNTS: &str = "accounts";
-pub const SESSIONS: &str = "sessions";
+pub(crate) const ACCOUNTS: &str = "accounts";
+pub(crate) const SESSIONS: &str = "sessions";
 pub const ROSTER: &str = "roster";
 
 /// Returns the name of the document with a machine's last reports.

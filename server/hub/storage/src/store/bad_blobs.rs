@@ -16,7 +16,7 @@ const MAX_TRACKED: usize = 10_000;
 const MAX_LOGGED: usize = 10;
 
 #[derive(Debug, Clone)]
-pub struct BadBlob {
+pub(crate) struct BadBlob {
     pub content: ContentHash,
     pub fault: BlobFault,
     /// Human-readable list of the affected file versions.
@@ -24,7 +24,7 @@ pub struct BadBlob {
 }
 
 #[derive(Debug)]
-pub struct BadBlobs {
+pub(crate) struct BadBlobs {
     hub: Hub,
     /// Where the operator finds the other bad blobs.
     hint: &'static str,
@@ -34,7 +34,7 @@ pub struct BadBlobs {
 }
 
 impl BadBlobs {
-    pub fn new(hub: Hub) -> Self {
+    pub(crate) fn new(hub: Hub) -> Self {
         Self {
             hub,
             hint: "With the server stopped, `grapevine fsck` on its data directory lists them",
@@ -48,11 +48,11 @@ impl BadBlobs {
     }
 
     /// Returns the fault recorded for a blob, if any.
-    pub fn of(&self, content: ContentHash) -> Option<BlobFault> {
+    pub(crate) fn of(&self, content: ContentHash) -> Option<BlobFault> {
         self.known.lock().get(&content).map(|found| found.fault)
     }
 
-    pub fn all(&self) -> Vec<ContentHash> {
+    pub(crate) fn all(&self) -> Vec<ContentHash> {
         self.known.lock().keys().copied().collect()
     }
 
@@ -73,7 +73,7 @@ impl BadBlobs {
 
     /// Records the bad blobs for which `is_still_bad` returns true. The check runs under the lock and repairs call
     /// [`Self::gone`] afterwards, so a concurrent repair cannot leave a stale entry.
-    pub fn found(&self, found: Vec<BadBlob>, is_still_bad: impl Fn(&BadBlob) -> bool) {
+    pub(crate) fn found(&self, found: Vec<BadBlob>, is_still_bad: impl Fn(&BadBlob) -> bool) {
         let mut known = self.known.lock();
         let is_new = |found: &BadBlob| !known.contains_key(&found.content) && is_still_bad(found);
         let new: Vec<_> = found.into_iter().filter(is_new).collect();
@@ -92,7 +92,7 @@ impl BadBlobs {
     }
 
     /// Clears the fault of a blob that was repaired or deleted.
-    pub fn gone(&self, content: ContentHash) {
+    pub(crate) fn gone(&self, content: ContentHash) {
         let mut known = self.known.lock();
         if let Some(BadBlob { files, .. }) = known.remove(&content) {
             self.tried.lock().remove(&content);

@@ -181,7 +181,7 @@ impl KnownChunks {
 
     /// Returns a verified chunk, or `None` if it is unknown or damaged. A damaged version is reported, and is not offered
     /// again.
-    pub async fn read(&self, hash: ChunkHash) -> Option<Bytes> {
+    pub(crate) async fn read(&self, hash: ChunkHash) -> Option<Bytes> {
         let (base, number) = self.find(hash)?;
         let base = Arc::clone(base);
         let (location, store) = (base.manifest.chunk(number)?, self.store.clone());

@@ -122,7 +122,7 @@ pub(super) fn insert_pending_deletions(sql: &dyn Sql, blobs: &[ContentHash], at_
 }
 
 /// Returns the blobs pending deletion and when each was scheduled.
-pub fn pending_deletions(connection: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
+pub(crate) fn pending_deletions(connection: &Connection) -> Result<Vec<(ContentHash, u64)>, DbError> {
     <dyn Sql>::all(connection, "SELECT content, at_ms FROM forgotten", &[], |row| {
         Ok((row.parsed(0)?, row.unsigned(1)?))
     })

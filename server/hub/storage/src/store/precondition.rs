@@ -36,14 +36,14 @@ impl Precondition {
     ///
     /// # Errors
     /// Returns [`StoreError::VersionMismatch`] if it does not hold.
-    pub fn check(&self, current: Version) -> Result<(), StoreError> {
+    pub(crate) fn check(&self, current: Version) -> Result<(), StoreError> {
         let holds = self.these.contains(current) && !self.others.contains(current);
         if holds { Ok(()) } else { Err(StoreError::VersionMismatch { current }) }
     }
 
     /// Returns whether the precondition held for the version before `current`. If so, the request may be a retry whose
     /// first response was lost (RFC 9110, section 13.1.1).
-    pub fn was_met_before(&self, current: Version) -> bool {
+    pub(crate) fn was_met_before(&self, current: Version) -> bool {
         current.previous().is_some_and(|previous| self.check(previous).is_ok())
     }
 }

@@ -57,7 +57,7 @@ impl Store {
     }
 
     /// Records whether recovered content is a directory. Must precede [`Store::bring_back`].
-    pub async fn set_recovered_kind(&self, content: ContentHash, is_directory: bool) -> Result<(), StoreError> {
+    pub(crate) async fn set_recovered_kind(&self, content: ContentHash, is_directory: bool) -> Result<(), StoreError> {
         Ok(self.db.write(move |sql| set_kind(sql, content, is_directory)).await?)
     }
 

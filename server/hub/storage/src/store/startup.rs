@@ -175,6 +175,6 @@ pub fn leftover_blobs(connection: &Connection, blobs: &BlobStore) -> Result<BTre
 
 /// Returns whether a blob definitely predates its deletion record, so that startup may delete it. Performs blocking
 /// I/O.
-pub fn predates_deletion(blobs: &BlobStore, hash: ContentHash, scheduled_ms: u64) -> bool {
+fn predates_deletion(blobs: &BlobStore, hash: ContentHash, scheduled_ms: u64) -> bool {
     blobs.named_ms(hash).is_some_and(|ctime_ms| ctime_ms.saturating_add(CTIME_MARGIN_MS) < scheduled_ms)
 }

@@ -24,12 +24,12 @@ impl Supervisor {
 
     /// Returns the origin peer's entries whose signature a revocation or CA key rotation has invalidated, or `None` if
     /// it is not running or does not reply.
-    pub async fn stale_signatures(&self) -> Option<Vec<Arc<SignedUpdate>>> {
+    pub(crate) async fn stale_signatures(&self) -> Option<Vec<Arc<SignedUpdate>>> {
         query(self.origin().await.ok()?, PeerCommand::StaleSignatures).await
     }
 
     /// Publishes a signed update through the origin peer, waiting while it is busy. Does nothing if it is not running.
-    pub async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
+    pub(crate) async fn publish_signed(&self, signed: Arc<SignedUpdate>) {
         if let Ok(Some(origin)) = self.origin().await {
             drop(origin.send(PeerCommand::PublishSigned(signed)).await);
         }

@@ -31,12 +31,12 @@ pub enum Adoption {
 
 impl<W: Deref<Target = Wanted>> View<'_, W> {
     /// Returns whether a release is live, and no reload of it has failed since.
-    pub fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.report.is_some_and(Report::is_serving)
     }
 
     /// Returns the result of the latest version. One that cannot arrive has failed.
-    pub fn result(&self) -> Option<Result<(), &str>> {
+    pub(crate) fn result(&self) -> Option<Result<(), &str>> {
         let outcome = self.report.and_then(|report| report.outcome.as_ref());
         let result =
             outcome.filter(|it| Some(&it.update) == self.wanted.latest.as_ref()).and_then(|it| it.result.as_ref());

@@ -170,7 +170,7 @@ impl Target {
     }
 
     /// Returns the command of a step. A health check may be a URL instead.
-    pub fn program(&self, step: Step) -> Option<&Program> {
+    pub(crate) fn program(&self, step: Step) -> Option<&Program> {
         match (step, self.probe(step)) {
             (Step::Check, _) => self.deployment.check.as_ref(),
             (Step::Drain, _) => self.drain.as_ref(),

@@ -198,7 +198,7 @@ impl Actor {
     ///
     /// # Errors
     /// Fails if system randomness is unavailable.
-    pub fn begin_transfers(&mut self) -> Result<Option<JoinHandle<()>>, PeerError> {
+    pub(crate) fn begin_transfers(&mut self) -> Result<Option<JoinHandle<()>>, PeerError> {
         let Some(config) = self.config.transfer.take() else { return Ok(None) };
         let observers = self.observers.clone();
         let endpoint = self.endpoint;
@@ -240,12 +240,12 @@ impl Actor {
         self.context.me.clone()
     }
 
-    pub fn place(&self) -> PeerEndpoint {
+    pub(crate) fn place(&self) -> PeerEndpoint {
         self.endpoint
     }
 
     /// Runs until [`Command::Leave`] (graceful shutdown) or cancellation (immediate stop).
-    pub async fn run(mut self: Box<Self>, mut commands: mpsc::Receiver<Command>) {
+    pub(crate) async fn run(mut self: Box<Self>, mut commands: mpsc::Receiver<Command>) {
         self.bootstrap();
         let mut timer = pin!(tokio::time::sleep_until(self.started_at));
         let token = self.tasks.token().clone();

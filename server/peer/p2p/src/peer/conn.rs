@@ -64,7 +64,7 @@ impl Traffic {
 
 /// An event sent from a connection task to the peer actor.
 #[derive(Debug)]
-pub enum ConnEvent {
+pub(crate) enum ConnEvent {
     /// A connection attempt to an address completed.
     Dialled {
         addr: SocketAddr,
@@ -112,7 +112,7 @@ pub enum ConnEvent {
 }
 
 #[derive(Debug, Clone)]
-pub struct ConnContext {
+pub(crate) struct ConnContext {
     pub me: Credentials,
     pub faults: InjectedFaults,
     pub events: mpsc::Sender<ConnEvent>,
@@ -130,14 +130,14 @@ pub struct ConnContext {
 
 /// The sending half of a connection. Dropping it closes the connection once the send queue is empty.
 #[derive(Debug)]
-pub struct Conn {
+pub(crate) struct Conn {
     sink: Arc<Sink>,
     tasks: Tasks,
 }
 
 /// State of the send queue after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Backlog {
+pub(crate) enum Backlog {
     /// The send queue has capacity, so the sender may continue.
     Low,
     /// The sender should pause. Returned only once until [`ConnEvent::Drained`].
@@ -184,7 +184,7 @@ impl Drop for Sink {
 
 impl Conn {
     /// Spawns the connection's reader task. `codec` holds any input already read.
-    pub fn open(link: LinkId, connection: Connection, codec: Codec, context: &ConnContext) -> Self {
+    pub(crate) fn open(link: LinkId, connection: Connection, codec: Codec, context: &ConnContext) -> Self {
         let (me, member) = (context.me.clone(), connection.member());
         let (input, output) = connection.split();
         let sink = Sink {
@@ -210,7 +210,7 @@ impl Conn {
 
     /// Writes `bytes`, queueing any that the socket does not accept. A broken connection discards them; its reader
     /// reports the failure.
-    pub fn send(&self, bytes: &[u8]) -> Backlog {
+    pub(crate) fn send(&self, bytes: &[u8]) -> Backlog {
         let Ok(bytes) = self.sink.output.seal(bytes) else {
             self.cut();
             return Backlog::Low;
@@ -249,13 +249,13 @@ impl Conn {
     }
 
     /// Whether the send queue is above the busy threshold but not congested.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         let queue = self.sink.lock();
         queue.pending_bytes() > BUSY_BYTES && !queue.congested
     }
 
     /// Aborts the connection, discarding queued data.
-    pub fn cut(&self) {
+    pub(crate) fn cut(&self) {
         self.sink.cut.cancel();
     }
 }

@@ -35,7 +35,7 @@ impl Default for Interner {
 
 impl Interner {
     /// Replaces decoded updates and records with their interned copies.
-    pub fn share(&self, decoded: &mut Decoded) {
+    pub(crate) fn share(&self, decoded: &mut Decoded) {
         let Decoded::Messages(messages) = decoded else { return };
         let Slots { updates, records } = &mut *self.slots.lock();
         for message in messages {

@@ -74,7 +74,7 @@ pub fn bind(addr: SocketAddr) -> io::Result<TcpListener> {
 
 /// Admission control for a peer's incoming connections.
 #[derive(Debug)]
-pub struct PeerAcceptor {
+pub(crate) struct PeerAcceptor {
     slots: Arc<Semaphore>,
     pending_by_addr: Arc<Mutex<HashMap<IpAddr, u32>>>,
     /// Whether all handshake slots are taken.
@@ -99,7 +99,7 @@ impl HandshakeHistory {
 
 /// An accepted connection whose protocol is not yet known.
 #[derive(Debug)]
-pub struct PendingConnection {
+pub(crate) struct PendingConnection {
     connection: Connection,
     slot: Slot,
 }
@@ -169,7 +169,7 @@ impl PeerAcceptor {
     ///
     /// # Errors
     /// Fails if the `accept` system call fails.
-    pub async fn accept(&self, listener: &TcpListener) -> io::Result<PendingConnection> {
+    pub(crate) async fn accept(&self, listener: &TcpListener) -> io::Result<PendingConnection> {
         let full = self.slots.available_permits() == 0;
         self.saturated.send_if_modified(|saturated| std::mem::replace(saturated, full) != full);
         // The semaphore is never closed.
@@ -186,7 +186,7 @@ impl PeerAcceptor {
     }
 
     /// Spawns a task that detects the connection's protocol and reports the result to the peer.
-    pub fn look_at(&self, pending: PendingConnection, context: &ConnContext) {
+    pub(crate) fn look_at(&self, pending: PendingConnection, context: &ConnContext) {
         let detection_context = DetectionContext {
             me: context.me.clone(),
             allow_legacy: context.original,

@@ -17,7 +17,7 @@ const FLUSH_THRESHOLD_BYTES: usize = 64 * 1024;
 const RETAINED_BYTES: usize = 512;
 
 #[derive(Debug)]
-pub struct SendBuffers {
+pub(crate) struct SendBuffers {
     open: BTreeMap<LinkId, SendBuffer>,
     /// Links with unflushed data.
     dirty: BTreeSet<LinkId>,
@@ -33,30 +33,30 @@ struct SendBuffer {
 }
 
 impl SendBuffers {
-    pub fn new(traffic: Arc<Traffic>) -> Self {
+    pub(crate) fn new(traffic: Arc<Traffic>) -> Self {
         Self { open: BTreeMap::new(), dirty: BTreeSet::new(), pushed: Vec::new(), traffic }
     }
 
-    pub fn open(&mut self, link: LinkId, conn: Conn) {
+    pub(crate) fn open(&mut self, link: LinkId, conn: Conn) {
         self.open.insert(link, SendBuffer { conn, bytes: Vec::new() });
     }
 
     /// Removes a link. Its connection closes once already flushed data has been sent.
-    pub fn close(&mut self, link: LinkId) {
+    pub(crate) fn close(&mut self, link: LinkId) {
         self.open.remove(&link);
     }
 
-    pub fn all(&self) -> Vec<LinkId> {
+    pub(crate) fn all(&self) -> Vec<LinkId> {
         self.open.keys().copied().collect()
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.open.clear();
     }
 
     /// Whether every link that carried the last update is backlogged, so publishers should wait. Other links (clients,
     /// and peers outside the broadcast tree) are idle regardless of load.
-    pub fn are_busy(&self) -> bool {
+    pub(crate) fn are_busy(&self) -> bool {
         let mut pushed = self.pushed.iter().filter_map(|link| self.open.get(link)).peekable();
         pushed.peek().is_some() && pushed.all(|buffer| buffer.conn.is_busy())
     }
@@ -65,7 +65,7 @@ impl SendBuffers {
     ///
     /// # Errors
     /// Fails if the message cannot be encoded.
-    pub fn append(&mut self, to: &[LinkId], message: &PeerMessage) -> Result<Vec<Input>, FrameError> {
+    pub(crate) fn append(&mut self, to: &[LinkId], message: &PeerMessage) -> Result<Vec<Input>, FrameError> {
         let frame = frame::encode(message)?;
         if matches!(message, PeerMessage::Broadcast { payload: Payload::Update(_) | Payload::Signed(_), .. }) {
             self.pushed.clear();
@@ -80,7 +80,7 @@ impl SendBuffers {
     ///
     /// # Errors
     /// Fails without buffering anything if a line cannot be encoded.
-    pub fn append_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Result<Vec<Input>, LineError> {
+    pub(crate) fn append_lines(&mut self, to: &[LinkId], lines: &[Line]) -> Result<Vec<Input>, LineError> {
         let encoded: Vec<Vec<u8>> = lines.iter().map(json_lines::encode).collect::<Result<_, _>>()?;
         Ok(self.append_bytes(to, &encoded.concat()))
     }
@@ -99,7 +99,7 @@ impl SendBuffers {
     }
 
     /// Flushes one link. Returns an input for the node if the link became congested or overflowed.
-    pub fn write(&mut self, link: LinkId) -> Option<Input> {
+    pub(crate) fn write(&mut self, link: LinkId) -> Option<Input> {
         if !self.dirty.remove(&link) {
             return None;
         }
@@ -120,7 +120,7 @@ impl SendBuffers {
     }
 
     /// Flushes all links, stopping early when one produces an input for the node.
-    pub fn write_all(&mut self) -> Option<Input> {
+    pub(crate) fn write_all(&mut self) -> Option<Input> {
         while let Some(link) = self.dirty.first().copied() {
             if let Some(input) = self.write(link) {
                 return Some(input);

@@ -25,7 +25,7 @@ use tracing::{error, info, warn};
 
 use crate::peer::PeerError;
 use crate::peer::state::catalogue_table::Rows;
-pub use crate::peer::state::record::Record;
+pub(crate) use crate::peer::state::record::Record;
 
 mod catalogue_table;
 mod record;

@@ -79,7 +79,7 @@ pub enum ContentEvent {
 }
 
 #[derive(Clone)]
-pub struct Reporter(pub Arc<dyn Fn(ContentEvent) + Send + Sync>);
+pub(crate) struct Reporter(pub Arc<dyn Fn(ContentEvent) + Send + Sync>);
 
 impl fmt::Debug for Reporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

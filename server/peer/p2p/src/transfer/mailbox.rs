@@ -24,7 +24,7 @@ pub(crate) type Uploads = Vec<(Upload, Option<watch::Receiver<Arrival>>)>;
 
 /// Coalesces changes until the transfer actor collects them.
 #[derive(Debug, Default)]
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     pending: Mutex<PendingChanges>,
     notify: Notify,
 }
@@ -52,7 +52,7 @@ pub(super) struct PendingChanges {
 
 impl Mailbox {
     /// Posts a new version of a file.
-    pub fn changed(&self, update: &Arc<FileUpdate>) {
+    pub(crate) fn changed(&self, update: &Arc<FileUpdate>) {
         self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
     }
 
@@ -74,7 +74,7 @@ impl Mailbox {
     }
 
     /// Posts the address of a neighbour that serves blobs, or `None` if it disconnected.
-    pub fn neighbour(&self, peer: PeerId, addr: Option<SocketAddr>) {
+    pub(crate) fn neighbour(&self, peer: PeerId, addr: Option<SocketAddr>) {
         self.put(|pending| {
             pending.neighbours.insert(peer, addr);
         });

@@ -25,7 +25,7 @@ impl Zoning {
         self.zone.get_or_init(|| zone);
     }
 
-    pub fn zone(&self) -> Option<&Zone> {
+    pub(crate) fn zone(&self) -> Option<&Zone> {
         self.zone.get()?.as_ref()
     }
 

@@ -70,7 +70,7 @@ impl ActivityOut {
     }
 
     /// Returns the step and the error, if there are any.
-    pub fn detail(&self) -> Option<String> {
+    pub(crate) fn detail(&self) -> Option<String> {
         let error = self.error.as_deref().map(first_line);
         if self.state == ActivityState::Failed {
             return error.map(printable);

@@ -54,7 +54,7 @@ impl Inspector {
     ///
     /// # Errors
     /// Fails if the broker is unreachable or a queue is missing. Reconnecting declares it again.
-    pub async fn depths(&self) -> Result<Depths, BrokerError> {
+    pub(crate) async fn depths(&self) -> Result<Depths, BrokerError> {
         let bridge = self.query(self.queue.clone()).await?;
         let dead_letters = self.query(self.dead_letters.queue().clone()).await?.messages;
         Ok(Depths { bridge, dead_letters })
@@ -64,7 +64,7 @@ impl Inspector {
     ///
     /// # Errors
     /// Fails if the broker is unreachable.
-    pub async fn depth(&mut self, queue: &str) -> Result<Option<Depth>, BrokerError> {
+    pub(crate) async fn depth(&mut self, queue: &str) -> Result<Option<Depth>, BrokerError> {
         match self.query(queue.into()).await {
             Ok(depth) => Ok(Some(depth)),
             Err(error) if refusal(&error).is_some_and(|(code, _)| code == NOT_FOUND) => {

@@ -152,7 +152,7 @@ pub struct Goal {
 
 impl Goal {
     /// Records that `release` has the content of this version.
-    pub fn label(&self, release: Release) -> Release {
+    pub(crate) fn label(&self, release: Release) -> Release {
         let publisher = self.publisher.as_ref().map(|certificate| BASE64_STANDARD.encode(certificate));
         Release { file: self.update.file.clone(), version: self.update.version, publisher, ..release }
     }
@@ -171,7 +171,7 @@ pub enum Link {
 }
 
 impl Link {
-    pub fn leads_to(&self, release: &Release) -> bool {
+    pub(crate) fn leads_to(&self, release: &Release) -> bool {
         matches!(self, Self::To(dir) if *dir == release.dir)
     }
 }
