@@ -118,7 +118,7 @@ fn without_secrets(url: &str) -> String {
 impl Endpoint {
     #[must_use]
     pub fn with(self, token: Option<Token>, proxy: Option<Proxy>) -> Self {
-        Self { token, proxy, ..self }
+        Self { proxy, token, ..self }
     }
 
     /// Returns the `Authorization` header value: the token, or else the URL's user name and password.

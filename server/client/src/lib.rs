@@ -1,4 +1,11 @@
-//! REST and WebSocket client for the command line.
+//! The client side of the commands that call a server. Owns the requests, their retries, and what the commands print.
+//!
+//! 1. [`endpoint`] parses the URL, proxy and token from which a [`client::Client`] is built.
+//! 2. A command's module makes its requests: [`publish`], [`status`], [`machines`], [`services`], [`trace`] or
+//!    [`watch`].
+//! 3. [`client`] sends each request, and repeats it as `retry` decides.
+//! 4. [`wait`] follows a rollout and then the delivery.
+//! 5. `report`, [`rollout`] and [`facts`] print the result through `terminal`, which escapes the server's text.
 
 mod address;
 pub mod client;

@@ -65,7 +65,7 @@ impl Plan {
             let copied = writer.copy(&entry.location, &self.target.join(&entry.name), Some(entry.checksum))?;
             Ok(copied.err().map(|damage| (damage, is_essential(&entry.name))))
         };
-        // The catalogue comes last, because earlier releases ignore the marker.
+        // The catalogue comes last, so that it never lists content that the target lacks.
         let (catalogue, others): (Vec<_>, Vec<_>) =
             self.backup.entries(&self.manifest).into_iter().partition(|entry| entry.name == CATALOGUE_FILE);
         let (layered, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|entry| entry.location.is_layered());

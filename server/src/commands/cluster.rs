@@ -128,7 +128,7 @@ fn invite(flags: &Invite) -> anyhow::Result<()> {
 
 fn invitations(Invitations { json, directory }: &Invitations) -> anyhow::Result<()> {
     let mut out = Output::default();
-    let open = admin::labelled_invitations(&directory.data_dir).map_err(BadInput::from)?;
+    let open = admin::invitations(&directory.data_dir).map_err(BadInput::from)?;
     if *json {
         return Ok(writeln!(out, "{}", serde_json::to_string(&open)?)?);
     }

@@ -70,7 +70,7 @@ async fn watch_prints_them_in_order() {
     let site = app.address.to_string().parse().unwrap();
     let token = app.state.tasks.token().clone();
     app.state.tasks.spawn(async move {
-        drop(watch::follow(&Client::new(&site, None, None).unwrap(), Style::Text, &mut &out, &token).await)
+        drop(watch::follow(&Client::new(&site, None, None).unwrap(), Style::Text, &mut &out, &token).await);
     });
     let mut next_line = async || timeout(TIMEOUT, printed.next_line()).await.unwrap().unwrap().unwrap();
     next_line().await;

@@ -175,7 +175,7 @@ async fn watch_resumes_after_a_lost_connection() {
     let mut reported = BufReader::new(UnixStream::from_std(reported).unwrap()).lines();
     let token = app.state.tasks.token().clone();
     app.state.tasks.spawn(async move {
-        drop(watch::follow(&Client::new(&site, None, None).unwrap(), Style::Json, &mut &out, &token).await)
+        drop(watch::follow(&Client::new(&site, None, None).unwrap(), Style::Json, &mut &out, &token).await);
     });
     let mut frames = Vec::new();
     let mut wait_for_line = async |text: &str| {

@@ -1,5 +1,9 @@
-//! The rules and formats of rollouts, status reports and notifications. Like `shared`, it does no I/O and runs in the
-//! browser too. It changes more often, so the crates below `storage` do not depend on it.
+//! Owns the rules and formats of rollouts, status reports and notifications. Like `shared`, it does no I/O and runs in
+//! the browser too. It changes more often, so the crates in `server/common` do not depend on it.
+//!
+//! 1. A client checks a publication with [`publish_rules`].
+//! 2. The server and each machine step their side of a [`rollout`], and exchange the messages of [`wire`].
+//! 3. [`notify`] decides which results are worth a message, and [`trace`] describes the delivery.
 #![warn(clippy::float_arithmetic)]
 #![cfg_attr(not(test), warn(clippy::wildcard_enum_match_arm))]
 

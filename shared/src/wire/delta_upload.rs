@@ -16,7 +16,7 @@ pub(crate) const MANIFEST: u8 = 6;
 pub(crate) const PATCH: u8 = 7;
 
 /// The header with which a server's list of chunks says that it accepts compressed literals and
-/// [`DeltaRecord::EndOfChunks`].
+/// [`DeltaRecord::EndOfChunks`]. The client of 0.7.0 needs it.
 pub const EXTENDED_HEADER: &str = "x-delta-extended";
 /// The header with which that list says that machines would prefetch an upload that has a [`DeltaRecord::Manifest`].
 pub const PREFETCH_HEADER: &str = "x-delta-prefetch";
@@ -26,14 +26,14 @@ pub const BASE_CHUNKS_HEADER: &str = "x-delta-base-chunks";
 pub const LANE_HEADER: &str = "x-delta-lane";
 /// How many requests share a body that is divided. Each takes the next block when it has room.
 pub const LANES: usize = 4;
-/// Begins each block of a lane, before its number and its length, of 8 bytes each. No record has this tag, so an older server refuses a lane.
+/// Begins each block of a lane, before its number and its length, of 8 bytes each. No record has this tag.
 pub const BLOCK_TAG: u8 = 8;
 /// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks.
 pub const MAX_MANIFEST_BYTES: usize = 8 << 20;
 /// Maximum size of a compressed literal or patch, both before and after decompression.
 pub const MAX_COMPRESSED_BYTES: usize = 1 << 20;
 
-/// One record of a delta upload. Servers up to release 0.2.0 accept only the first four.
+/// One record of a delta upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DeltaRecord<'a> {
     /// Announces the content's size, so that the server can refuse it early.

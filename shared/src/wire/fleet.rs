@@ -134,9 +134,9 @@ impl RolloutCounts {
         self.expected > 0 && self.done == self.expected
     }
 
-    /// Returns whether an expected machine has failed or is offline.
+    /// Returns whether an expected machine has failed, is offline or is too old.
     pub fn is_alarm(&self) -> bool {
-        self.failed > 0 || self.offline > 0
+        self.failed > 0 || self.offline > 0 || self.legacy > 0
     }
 }
 

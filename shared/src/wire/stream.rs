@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::wire::event::Entry;
 use crate::wire::overview::{Overview, RestoredFiles};
 
-/// The default stream format, which clients of release 0.1.0 can decode.
+/// The default stream format.
 pub const VERSION: u32 = 8;
 /// The format that adds machines and rollouts. Clients opt in with `?format=9`, because clients of [`VERSION`] fail on
 /// unknown event kinds and conditions.

@@ -265,7 +265,7 @@ mod tests {
             machine(2, |machine| machine.files_failed = 1),
             machine(3, |machine| machine.state = MachineState::Offline),
             machine(4, |machine| machine.state = MachineState::Stopped),
-            machine(5, |machine| machine.legacy = true),
+            machine(5, |machine| (machine.state, machine.legacy) = (MachineState::Offline, true)),
             machine(6, |machine| machine.files_behind = Some(1)),
         ];
         let ripple = ripple_of("f");

@@ -2,7 +2,7 @@
 
 use reqwest::header::HeaderMap;
 use shared::ids::ChunkHash;
-use shared::wire::delta_upload::{BASE_CHUNKS_HEADER, EXTENDED_HEADER, LANE_HEADER, PREFETCH_HEADER};
+use shared::wire::delta_upload::{BASE_CHUNKS_HEADER, LANE_HEADER, PREFETCH_HEADER};
 
 #[derive(Debug)]
 pub(crate) struct KnownChunks {
@@ -10,7 +10,7 @@ pub(crate) struct KnownChunks {
     hashes: Vec<([u8; 32], u32)>,
     /// The first this many places are the chunks of the latest version, in order. 0 if the upload cannot patch it.
     pub(crate) base_chunks: u32,
-    /// Whether the server sent [`EXTENDED_HEADER`].
+    /// Whether the upload may compress literals and rely on the cache. False once the server has rejected such an upload.
     pub(crate) is_extended: bool,
     /// Whether machines would download the content during its upload, given its manifest.
     pub(crate) is_prefetched: bool,
@@ -27,7 +27,7 @@ impl KnownChunks {
         Self {
             base_chunks: base_chunks.filter(|count| *count as usize <= hashes.len()).unwrap_or(0),
             hashes,
-            is_extended: headers.contains_key(EXTENDED_HEADER),
+            is_extended: true,
             is_prefetched: headers.contains_key(PREFETCH_HEADER),
             has_lanes: headers.contains_key(LANE_HEADER),
         }

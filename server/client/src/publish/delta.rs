@@ -44,8 +44,8 @@ pub(super) struct Delta {
     pub(super) known: Arc<KnownChunks>,
     /// The cache, and the files' stamps from before they were read.
     remembered: Option<(Cache, Listing)>,
-    /// Whether the upload ends with the content's hash, which takes a read of every byte. An older server needs it; a
-    /// newer one then verifies its own copy.
+    /// Whether the upload ends with the content's hash, which takes a read of every byte. The server then verifies its
+    /// own copy.
     needs_hash: bool,
     /// An earlier manifest, and the parts of the source that it still describes.
     base: Option<(Manifest, Matches)>,

@@ -35,7 +35,7 @@ impl Session {
     /// Fails if a request fails, or the name includes an owner that the user must omit or cannot address.
     pub async fn address(self, name: Name, access: Access) -> Result<(Self, Name), PublishError> {
         let Ok(qualified) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
-        let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())), ..self.clone() };
+        let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())) };
         match self.client.named(&name).await {
             Ok(Some(_)) => return Ok((self, name)),
             Ok(None) => {}
@@ -118,7 +118,7 @@ impl Session {
             [owner] if me.user.as_deref() == Some(owner.as_str()) => Ok(self),
             [owner] => {
                 warn(&format!("acting for the user {owner}, who owns the name {name}"));
-                Ok(Self { client: self.client.acting_for(Some(owner.clone())), ..self })
+                Ok(Self { client: self.client.acting_for(Some(owner.clone())) })
             }
             several => {
                 let names: Vec<_> =

@@ -1,5 +1,4 @@
 //! Prints the results of the commands that work with names. Every function fails if `out` cannot be written.
-#![expect(clippy::missing_errors_doc, reason = "stated once for the module")]
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -1,4 +1,10 @@
-//! Task tracking, clock, identity key and event bus.
+//! Owns the services that every process needs.
+//!
+//! 1. At startup, [`flag_values`], [`text`] and [`secret`] parse the input, and [`identity`] loads the process's key.
+//! 2. While the process runs, [`shutdown`] owns its tasks, and [`events`] its conditions and event stream.
+//! 3. On a signal, [`shutdown`] cancels the tasks and waits for them.
+//!
+//! The other modules are small helpers for clocks, files, names and system calls.
 
 pub mod blocking;
 pub mod clock;

@@ -1,4 +1,9 @@
-//! A schema-agnostic SQLite wrapper with one group-committing writer and a pool of readers.
+//! Owns the access to SQLite, for any schema: one group-committing writer and a pool of readers.
+//!
+//! 1. [`wal_check`] validates the files, and [`connections`] opens them. A caller may [`quarantine`] a damaged
+//!    database.
+//! 2. [`Db`] queues writes for `writer`, which asks [`inode_guard`] whether the files are still in place.
+//! 3. A backup takes a [`snapshot`] from another process.
 //!
 //! The writer thread runs each queued job in its own savepoint, commits once, and then replies to all of them, so one
 //! fsync covers many jobs under load. A failed job rolls back only its own changes. Readers see the last commit and

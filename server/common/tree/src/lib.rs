@@ -1,4 +1,9 @@
-//! Packs directories into the format of [`shared::wire::directory`] and unpacks them. All functions block.
+//! Owns the conversion between directories and the archives of [`shared::wire::directory`]. All functions block.
+//!
+//! 1. On a client, [`exclude`] selects the entries, and [`pack`] streams them.
+//! 2. On a peer or for `pull`, [`unpack`] writes them. It copies unchanged files with [`sparse`] or [`direct`], and
+//!    makes the tree durable with [`bulk_sync`].
+//! 3. [`remove`] deletes a tree that is no longer needed.
 
 pub mod attributes;
 pub mod bulk_sync;

@@ -1,4 +1,8 @@
-//! Multi-process benchmarks.
+//! Owns the multi-process benchmarks of `grapevine bench`.
+//!
+//! 1. [`args`] selects a benchmark, and `cluster` or `process` starts its processes.
+//! 2. `phases` drives each [`child`] and collects its measurements.
+//! 3. [`report`] prints them.
 //!
 //! `grapevine bench gossip` measures the overlay over real TCP, by default with one process per node, and a plain TCP
 //! tree as a baseline in the same run. Compare the ratios: absolute times depend mostly on the machine. See [`content`]

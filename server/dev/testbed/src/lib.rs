@@ -1,9 +1,14 @@
-//! Fixtures for tests and benchmarks: `grapevine` processes, private servers and a proxy, all on loopback. Every failure
-//! panics.
+//! Owns the fixtures for tests and benchmarks: `grapevine` processes, private servers and a proxy, all on loopback.
+//! Every failure panics.
+//!
+//! 1. [`prerequisites`] finds the programs that a test needs, and [`ports`] reserves its ports.
+//! 2. [`fleet`] starts a server and its machines, each a [`process`].
+//! 3. The test calls them through [`client`], and polls with [`wait`]. Dropping a fixture stops its processes.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
+    clippy::missing_panics_doc,
     clippy::print_stdout,
     clippy::print_stderr,
     reason = "test support"

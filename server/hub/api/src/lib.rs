@@ -1,4 +1,13 @@
-//! The HTTP API: route table, middleware stack and shared handler state.
+//! Owns a server's HTTP API, with its authorisation and limits, and the listeners for operations and for a peer's
+//! dashboard.
+//!
+//! 1. [`listener`] accepts a connection within the [`limits`].
+//! 2. [`middleware`] checks the request's origin, token and scope.
+//! 3. [`extract`] reads its parameters and body, and a handler in [`routes`] calls the store or the fleet. Every upload
+//!    passes through `publishing`.
+//! 4. [`error`] turns a failure into a status and problem details.
+//!
+//! [`monitor`], [`metrics`] and [`notify`] watch the same state beside the requests.
 
 mod diff;
 pub mod downloads;

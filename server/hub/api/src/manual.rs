@@ -37,7 +37,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(has_dashboard: bool) -> R
         let words = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "q").unwrap_or_default().1;
         Html(Frame { root: "./", has_dashboard }.results(&words))
     };
-    // Conditions and alerts link to this released path.
+    // Conditions and alerts link to this path.
     let troubleshooting = async move |headers: HeaderMap| {
         respond("operate/troubleshooting", Frame { root: "../manual/", has_dashboard }, &headers)
     };

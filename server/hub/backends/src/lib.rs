@@ -1,4 +1,8 @@
-//! PostgreSQL and S3 clients for servers that share their storage. A separate crate, so that a build can omit them.
+//! Owns the PostgreSQL and S3 clients of servers that share their storage. A separate crate, so that a build can omit
+//! them.
+//!
+//! `serve` connects [`postgres`] and then [`s3`]. `grapevine_storage` calls both through its traits, and owns the
+//! queries.
 
 pub mod postgres;
 pub mod s3;

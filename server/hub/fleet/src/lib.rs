@@ -1,4 +1,11 @@
-//! The server's view of its fleet: which machines exist, and how far each has got with every file.
+//! Owns a server's view of its fleet: which machines exist, how far each has got with every file, and who may update
+//! next.
+//!
+//! 1. A [`session`] receives one machine's reports, unless `legacy` finds its peer too old.
+//! 2. `roster` applies them. [`store`] saves it, or `shared_roster` where hosts share a database.
+//! 3. `rollout_driver` steps the rollouts with the reports and the operators' [`holds`] and [`orders`]. It commits each
+//!    step to the catalogue, and only then tells the machines.
+//! 4. `standing` combines all of this into one machine's state for one version, which `delivery` describes for the API.
 
 mod background;
 mod delivery;

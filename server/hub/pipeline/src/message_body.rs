@@ -1,4 +1,4 @@
-//! The body of a broker message: a [`FileEvent`] with an optional `signature` object, which 0.1.0 bridges ignore.
+//! The body of a broker message: a [`FileEvent`] with an optional `signature` object.
 
 use std::sync::Arc;
 

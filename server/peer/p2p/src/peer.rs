@@ -231,7 +231,7 @@ pub async fn spawn(
         None if config.new_identity => Identity::New,
         None => Identity::Kept,
     };
-    let (mut persisted, signatures) = state::load_signed(config.data_dir.as_deref(), identity, &tasks).await?;
+    let mut persisted = state::load(config.data_dir.as_deref(), identity, &tasks).await?;
     persisted.known.extend(recalled);
     if let Some((quarantined, error)) = &persisted.set_aside {
         observers.state_was_damaged(quarantined, error);
@@ -241,8 +241,7 @@ pub async fn spawn(
     let own_fleet = if is_origin { status.fleet.as_deref() } else { None };
     let candidates =
         own_fleet.map(HostRoster::candidates).or_else(|| status.deployments.as_ref().map(ExportResults::candidates));
-    let mut actor =
-        Actor::new(listener, config, persisted, signatures, observers, tasks.clone(), status.fleet.clone())?;
+    let mut actor = Actor::new(listener, config, persisted, observers, tasks.clone(), status.fleet.clone())?;
     if let Some(deployments) = &status.deployments {
         actor.follow_selection(deployments.selection());
     }
@@ -272,7 +271,7 @@ pub fn start(
     observers: Observers,
     tasks: Tasks,
 ) -> Result<PeerHandle, PeerError> {
-    run(Box::new(Actor::new(listener, config, persisted, Vec::new(), observers, tasks.clone(), None)?), tasks)
+    run(Box::new(Actor::new(listener, config, persisted, observers, tasks.clone(), None)?), tasks)
         .map(|(handle, _)| handle)
 }
 

@@ -8,7 +8,7 @@ use grapevine_fleet::store::member_names;
 use grapevine_net::pki;
 use grapevine_net::pki::admin::{self, LabellingError, Revoked};
 use shared::ids::PeerId;
-use shared::wire::enrolment::{InvitationOut, MemberOut};
+use shared::wire::enrolment::MemberOut;
 use shared::wire::labels::{Labelled, Labels};
 
 use crate::args::cluster::{Label, Members, Revoke};
@@ -18,7 +18,7 @@ use crate::output::Output;
 
 pub(super) fn list(Members { json, label, directory }: &Members) -> anyhow::Result<()> {
     let mut out = Output::default();
-    let mut members = admin::labelled_members(&directory.data_dir).map_err(BadInput::from)?;
+    let mut members = admin::members(&directory.data_dir).map_err(BadInput::from)?;
     members.retain(|member| label.iter().all(|selector| member.labels.has_all(selector)));
     if *json {
         return Ok(writeln!(out, "{}", serde_json::to_string(&members)?)?);
@@ -76,8 +76,8 @@ pub(super) fn revoke(Revoke { machine, directory }: &Revoke) -> anyhow::Result<(
     print_revocation(&revoked)?;
     let mut out = Output::default();
     let still_open = admin::invitations(dir)?;
-    for InvitationOut { id, .. } in open_before {
-        if still_open.iter().all(|open| open.id != id) {
+    for id in open_before.into_iter().map(|open| open.record.id) {
+        if still_open.iter().all(|open| open.record.id != id) {
             writeln!(out, "Invitation {id:.8} is no longer valid. Create a new one to enrol more machines.")?;
         }
     }

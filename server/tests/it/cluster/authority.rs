@@ -32,7 +32,7 @@ fn new_ca_discards_old_members_and_invitations() {
         std::fs::remove_file(folder.join(file)).unwrap();
     }
     let own = begin();
-    let members: Vec<_> = admin::members(dir.path()).unwrap().into_iter().map(|member| member.machine).collect();
+    let members: Vec<_> = admin::members(dir.path()).unwrap().into_iter().map(|member| member.record.machine).collect();
     assert!(members == [own] && own != former, "{members:?}");
     assert!(!folder.join("invitations").exists());
 }
@@ -56,7 +56,7 @@ fn revocations_survive_restoring_a_rotated_key() {
     hand_on("after");
     let is_revoked = |id: &str| {
         let members = admin::members(second.path()).unwrap();
-        members.iter().find(|member| member.machine.to_string() == id).unwrap().revoked
+        members.iter().find(|member| member.record.machine.to_string() == id).unwrap().record.revoked
     };
     assert!(is_revoked(&thief), "the revocation was lost");
     assert!(!is_revoked(&own), "the holder of the current CA key must not stay revoked");

@@ -234,7 +234,7 @@ mod slow {
             ready["more_conditions"][0]["name"] == "deployment_unknown_name"
         };
         eventually("the condition is listed", is_listed).await;
-        assert!(ops.ready().await.conditions.is_empty(), "a released client can parse the response");
+        assert!(ops.ready().await.conditions.is_empty(), "the client of 0.7.0 can parse the response");
     }
 
     #[tokio::test]

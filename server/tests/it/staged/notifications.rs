@@ -181,7 +181,7 @@ mod slow {
                 && ready.contains("receiver 2 returned 404 Not Found: no channel at /hooks/…")
         };
         eventually("both receivers are reported", async || has_both(&text("/ready").await)).await;
-        assert!(fleet.get::<ReadyOut>("/ready").await.ready, "the released type still parses the response");
+        assert!(fleet.get::<ReadyOut>("/ready").await.ready, "a failed notification does not affect readiness");
         assert!(text("/metrics").await.contains(r#"{condition="notifications_failing",severity="warning"} 1"#));
         assert!(!text("/ready").await.contains(PATH) && fleet.server.process().count(PATH) == 0);
 

@@ -48,7 +48,7 @@ pub struct ListedFile<'a> {
 }
 
 /// Response to an upload that began a staged rollout. It describes the version that the candidate would become.
-// Only the released name and schema of a `PublishOut` that has `stages`.
+// Only the documented name and schema of a `PublishOut` that has `stages`.
 #[derive(Debug, ToSchema)]
 pub struct CandidateOut {
     #[serde(flatten)]

@@ -163,7 +163,7 @@ pub fn annotate(scene: &Scene, selected: &BTreeSet<PeerId>, font_size: f64, spar
 
 /// Returns `name` followed by what the machine runs, the peer's problem or, in a ripple by time, its delay.
 pub fn caption(scene: &Scene, node: &Node, name: &str) -> String {
-    let separator = if node.mark.is_none() && has_named_status(node) { " " } else { " · " };
+    let separator = if node.mark.is_none() && node.status.is_problem() { " " } else { " · " };
     detail(scene, node).map_or_else(|| name.to_owned(), |detail| [name, separator, &detail].concat())
 }
 
@@ -171,15 +171,11 @@ fn detail(scene: &Scene, node: &Node) -> Option<String> {
     if let Some(mark) = &node.mark {
         return Some(mark.caption.clone());
     }
-    if has_named_status(node) {
+    if node.status.is_problem() {
         return Some(node.status.label().to_owned());
     }
     let is_timed = node.status != Status::Origin && !scene.axis?.is_by_hops();
     if is_timed { node.told?.after.map(format::millis) } else { None }
-}
-
-fn has_named_status(node: &Node) -> bool {
-    node.status.is_problem() || node.status == Status::Legacy
 }
 
 /// Returns the unit vector from the centre at the angle `turn`.

@@ -38,9 +38,9 @@ impl Status {
     pub(crate) fn of(peer: &PeerView) -> Self {
         match (Self::from(peer.state), &peer.machine) {
             (Self::Unknown, None) if !peer.neighbours.is_empty() => Self::Indirect,
+            (_, Some(machine)) if machine.legacy => Self::Legacy,
             (Self::Unknown, Some(machine)) if machine.state == MachineState::Stopped => Self::Stopped,
             (Self::Unknown, Some(_)) => Self::Offline,
-            (Self::Online, Some(machine)) if machine.legacy => Self::Legacy,
             (Self::Local | Self::Online, Some(machine)) if machine.files_failed > 0 => Self::Failed,
             (Self::Local | Self::Online, Some(machine)) if machine.files_behind > Some(0) => Self::Behind,
             (status, _) => status,
@@ -88,15 +88,15 @@ impl Status {
             Self::Local | Self::Online | Self::Origin | Self::Indirect => "ink",
             Self::Holding | Self::Downloading | Self::Announced => "news",
             Self::Behind | Self::Stopped | Self::Frozen | Self::Standby => "wait",
-            Self::Failed | Self::Offline => "bad",
-            Self::Pending | Self::Legacy | Self::Unknown => "idle",
+            Self::Failed | Self::Offline | Self::Legacy => "bad",
+            Self::Pending | Self::Unknown => "idle",
         }
     }
 
     /// Returns whether the mark is drawn on top and labelled even in a crowded graph. `Behind` is not a problem, because
     /// every upload briefly puts every machine behind.
     pub fn is_problem(self) -> bool {
-        matches!(self, Self::Failed | Self::Offline | Self::Stopped | Self::Frozen | Self::Standby)
+        matches!(self, Self::Failed | Self::Offline | Self::Legacy | Self::Stopped | Self::Frozen | Self::Standby)
     }
 }
 

@@ -221,7 +221,7 @@ fn unavailable_component(overview: &Overview) -> Option<&'static str> {
 
 fn machines(model: &Model, overview: &Overview) -> String {
     let counts = overview.machine_counts();
-    let online = overview.machines().filter(|(_, machine)| machine.state == MachineState::Online && !machine.legacy);
+    let online = overview.machines().filter(|(_, machine)| machine.state == MachineState::Online);
     let files = online.map(|(_, machine)| machine.files).max().map(|files| counted(files.into(), "file"));
     let reconnecting = match overview.machines().filter(|(_, machine)| model.is_reconnecting(machine)).count() {
         0 => String::new(),

@@ -469,7 +469,7 @@ mod tests {
             fleet.set_rollout(&states);
             let trace = trace_of(fleet.overview());
             assert_eq!((trace.is_whole(), trace.spread(), trace.bytes_step()), (false, Step::NotYet, Step::NotYet));
-            assert_eq!(trace.is_alarm(), matches!(states[1], Offline | Failed));
+            assert_eq!(trace.is_alarm(), matches!(states[1], Offline | Failed | Legacy));
         }
     }
 

@@ -61,7 +61,7 @@ fn rollout_bar(counts: &RolloutCounts) -> AnyView {
         (counts.done, "news", 10),
         (counts.fetching, "news", 5),
         (counts.pending, "wait", 2),
-        (counts.legacy, "idle", 2),
+        (counts.legacy, "bad", 2),
         (counts.offline, "bad", 2),
         (counts.failed, "bad", 10),
     ];
@@ -156,7 +156,7 @@ mod tests {
                 (counts(9, 9), "complete"),
                 (RolloutCounts { offline: 8, ..counts(9, 1) }, "alarm"),
                 (RolloutCounts { failed: 1, ..counts(9, 8) }, "alarm"),
-                (RolloutCounts { legacy: 1, ..counts(9, 8) }, "open"),
+                (RolloutCounts { legacy: 1, ..counts(9, 8) }, "alarm"),
                 (counts(0, 0), "open"),
             ] {
                 let html = render(rollout(&counts));

@@ -147,7 +147,7 @@ fn last_seen(machine: &MachineOut, age_s: Age) -> String {
 }
 
 fn version(machine: &MachineOut) -> Option<String> {
-    if machine.legacy { Some("legacy".to_owned()) } else { machine.version.as_deref().map(printable) }
+    if machine.legacy { Some("legacy; upgrade it".to_owned()) } else { machine.version.as_deref().map(printable) }
 }
 
 /// Returns the tone and text that describe how far behind a machine is.

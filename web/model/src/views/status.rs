@@ -53,7 +53,7 @@ pub fn peer_summary(model: &Model, peer: &PeerId, runs: Option<String>) -> Optio
 /// Returns a remote machine's glyph, tone and label.
 fn machine_state(machine: &MachineView) -> (&'static str, &'static str, &'static str) {
     match machine.state {
-        MachineState::Online if machine.legacy => ("◇", "idle", "legacy"),
+        _ if machine.legacy => ("◇", "bad", "legacy"),
         MachineState::Online => ("◆", "ink", "online"),
         MachineState::Stopped => ("○", "wait", "stopped"),
         MachineState::Offline => ("✕", "bad", "offline"),

@@ -14,7 +14,7 @@ pub const FLEET_CONDITIONS: [Condition; 3] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Deserialize)]
 #[serde(try_from = "u32")]
 pub enum StreamFormat {
-    /// Only the event kinds and conditions that release 0.1.0 can decode.
+    /// Format 8, the default: without the events of the fleet and the later conditions.
     #[default]
     Basic,
     /// Everything, including machines and rollouts.
@@ -47,7 +47,7 @@ impl TryFrom<u32> for StreamFormat {
     }
 }
 
-/// Returns whether release 0.1.0 knows `condition`. Later conditions are appended to the enum.
+/// Returns whether format 8 has `condition`. Later conditions are appended to the enum.
 fn is_basic(condition: Condition) -> bool {
     condition <= Condition::AuthorityUnheard
 }

@@ -39,12 +39,7 @@ pub fn invite(dir: &Path, addr: &HostPort, terms: Terms, labels: &Labels) -> Res
 ///
 /// # Errors
 /// Fails if `dir` has no current CA key.
-pub fn invitations(dir: &Path) -> Result<Vec<InvitationOut>, ClusterError> {
-    Ok(labelled_invitations(dir)?.into_iter().map(|open| open.record).collect())
-}
-
-/// Like [`invitations`], with their labels.
-pub fn labelled_invitations(dir: &Path) -> Result<Vec<Labelled<InvitationOut>>, ClusterError> {
+pub fn invitations(dir: &Path) -> Result<Vec<Labelled<InvitationOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_current_ca(dir)?;
     authority.invitations().list().map_err(|error| ClusterError::File(cluster_dir, error))
 }
@@ -72,13 +67,7 @@ fn has_prefix(id: &str, prefix: &str) -> bool {
 ///
 /// # Errors
 /// Fails if `dir` has no CA key.
-pub fn members(dir: &Path) -> Result<Vec<MemberOut>, ClusterError> {
-    let (authority, cluster_dir, _lock) = lock_ca(dir)?;
-    members_of(&authority).map_err(|error| ClusterError::File(cluster_dir, error))
-}
-
-/// Like [`members`], with their labels.
-pub fn labelled_members(dir: &Path) -> Result<Vec<Labelled<MemberOut>>, ClusterError> {
+pub fn members(dir: &Path) -> Result<Vec<Labelled<MemberOut>>, ClusterError> {
     let (authority, cluster_dir, _lock) = lock_ca(dir)?;
     let label = |record: MemberOut| Ok(Labelled { labels: authority.registry().labels(record.machine)?, record });
     let members = members_of(&authority).and_then(|members| members.into_iter().map(label).collect());
@@ -131,7 +120,7 @@ pub fn find_machine(dir: &Path, query: &str, aliases: &[(String, PeerId)]) -> Re
     if let Ok(machine) = query.to_ascii_lowercase().parse() {
         return Ok(machine);
     }
-    let members = members(dir)?;
+    let members: Vec<_> = members(dir)?.into_iter().map(|member| member.record).collect();
     let names = members.iter().map(|member| (&member.host, member.machine));
     let names = names.chain(aliases.iter().map(|(name, machine)| (name, *machine)));
     let mut found: BTreeSet<_> =

@@ -38,7 +38,7 @@ const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b,
 const ED25519_SIGNATURE_PREFIX: [u8; 10] = [0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x41, 0x00];
 /// Certificates are backdated by this much to tolerate clock skew.
 const CLOCK_SKEW: Duration = Duration::from_hours(24);
-/// Subject alternative name of machine certificates issued while signatures are required. Release 0.1.0 ignores it.
+/// Subject alternative name of machine certificates issued while signatures are required.
 const SIGNATURES_REQUIRED: &str = "signatures-required.grapevine";
 /// Begins the URI among a machine certificate's alternative names that lists its labels.
 const LABELS_PREFIX: &str = "grapevine-labels:";

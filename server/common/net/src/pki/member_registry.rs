@@ -86,7 +86,7 @@ impl MemberRecord {
     }
 }
 
-/// Appends the labels as a last field, which earlier releases ignore.
+/// Appends the labels as a last field.
 pub(super) fn encode(record: &MemberRecord, labels: &Labels) -> String {
     if labels.is_empty() { record.to_string() } else { format!("{record}\t{labels}") }
 }

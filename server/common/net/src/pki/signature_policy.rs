@@ -9,7 +9,7 @@ use std::{fs, io};
 use grapevine_base::private_file;
 use shared::ids::PeerId;
 
-/// The revocation list entry that requires signatures. Release 0.1.0 forwards and merges it like a machine ID.
+/// The revocation list entry that requires signatures. It is forwarded and merged like a machine ID.
 pub(super) const RESERVED_ID: PeerId = PeerId([0; 32]);
 const MARKER: &str = "signatures-required";
 

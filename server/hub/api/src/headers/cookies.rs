@@ -6,7 +6,7 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use grapevine_storage::accounts::sessions::ID_PREFIX;
 
-/// The only cookie of release 0.1.0. Scripts may read a session ID from it, or put a token in it.
+/// The cookie with a fixed name. Scripts may read a session ID from it, or put a token in it.
 const NAME: &str = "grapevine";
 /// Hides a cookie from scripts and restricts it to same-site requests.
 const ATTRIBUTES: &str = "HttpOnly; SameSite=Strict";

@@ -155,7 +155,7 @@ pub(crate) async fn publish(
     let Some(body) = lanes::join(&name, &headers, body).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
-    let request = parse_request(&state, &name, (publisher, scope), &query, &headers).await?;
+    let request = parse_request(&state, &name, (publisher, scope), &query, &headers)?;
     // After a disconnect, the task keeps a partial delta, or publishes content that is complete.
     publishing::run(state, request, headers, |state, request, headers| {
         receive_and_publish(state, name, request, query, preview, headers, body)
@@ -187,14 +187,14 @@ pub(crate) async fn check(
     headers: HeaderMap,
 ) -> Result<StatusCode, ApiError> {
     let query = PublishQuery { now, message, supersedes, readers, ..PublishQuery::default() };
-    let request = parse_request(&state, &qualify(user, &name)?, sender, &query, &headers).await?;
+    let request = parse_request(&state, &qualify(user, &name)?, sender, &query, &headers)?;
     let hash = content_hash.as_deref().map(str::parse).transpose()?;
     let tasks = state.tasks.clone();
     tasks.spawn(async move { publishing::check(&state, request, hash).await }).await??;
     Ok(StatusCode::NO_CONTENT)
 }
 
-async fn parse_request(
+fn parse_request(
     state: &AppState,
     name: &QualifiedName,
     (publisher, scope): (Publisher, TokenScope),

@@ -228,7 +228,7 @@ impl Broker for Amqp {
     }
 
     async fn waiting(&self) -> Result<u64, BrokerError> {
-        // Bridges call this. They must not open an inspector, which would take the dead letters from a 0.1.0 server.
+        // Bridges call this. They must not open an inspector, which would move the dead letters.
         let (_connection, channel) = self.connect("grapevine inspection").await?;
         Ok(inspector::depth(&channel, self.queue.clone()).await?.messages)
     }

@@ -253,8 +253,8 @@ impl StoreInner {
             Some(path) => self.hub.raise(
                 Condition::LockDisplaced,
                 format!(
-                    "{} was moved, replaced or removed while the server was running, so an older release \
-                     would not detect that the directory is in use. Restart this server",
+                    "{} was moved, replaced or removed while the server was running, so another process \
+                     may not detect that the directory is in use. Restart this server",
                     path.display()
                 ),
             ),

@@ -16,7 +16,7 @@ use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
 use crate::store::{Store, StoreInner, search};
 
-/// Not part of the schema: queries work without it, and release 0.1.0 maintains it without knowing it.
+/// Not part of the schema: queries work without it.
 const CREATE_INDEX: &str = "CREATE INDEX IF NOT EXISTS versions_by_name ON versions (name)";
 /// Number of duplicates that an error lists.
 const MAX_LISTED: u32 = 5;

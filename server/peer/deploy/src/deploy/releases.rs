@@ -91,8 +91,8 @@ pub(super) fn placed_root(link: &Path) -> PathBuf {
     link.with_file_name(sibling_name(link, placed::ROOT_SUFFIX))
 }
 
-/// Returns the file that relates a release, as it was unpacked, to its blob. Grapevine 0.4.0 must not read that of a
-/// private release, because it would take the published modes for those on disk.
+/// Returns the file that relates a release, as it was unpacked, to its blob. That of a private release has another
+/// extension, because its modes are the published ones, not those on disk.
 pub(super) fn index_path(release: &Path, is_private: bool) -> PathBuf {
     release.with_extension(if is_private { "private-index" } else { "index" })
 }

@@ -26,7 +26,6 @@ use shared::wire::event::PeerState;
 use shared::wire::json_lines::Line;
 use shared::wire::peer::PeerMessage;
 use shared::wire::revocations::RevocationList;
-use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 use shared::wire::zone::ZoneId;
 use tokio::net::TcpListener;
@@ -121,12 +120,11 @@ enum Next {
 }
 
 impl Actor {
-    /// Creates an actor that restores `signatures` and passes inbound status connections to `fleet`.
+    /// Creates an actor that passes inbound status connections to `fleet`.
     pub(super) fn new(
         listener: TcpListener,
         config: PeerConfig,
         persisted: PersistedState,
-        signatures: Vec<SignedUpdate>,
         observers: Observers,
         tasks: Tasks,
         fleet: Option<Arc<dyn HostRoster>>,
@@ -138,7 +136,7 @@ impl Actor {
         if let Some(verifier) = config.cluster.verifier() {
             observers.trust_changed(&verifier);
         }
-        let loaded = (&persisted.catalogue, if me.uses_tls() { &signatures[..] } else { &[] });
+        let loaded = (&persisted.catalogue, if me.uses_tls() { &persisted.signatures[..] } else { &[] });
         let confidential = Confidential::load(endpoint, &config, fleet.is_some(), loaded, &observers);
         let is_origin = fleet.as_ref().is_some_and(|fleet| fleet.server() == endpoint.peer);
         let identity = Identity {
@@ -153,7 +151,7 @@ impl Actor {
         let original = gossip.original && !me.uses_tls();
         let node = Node::new(identity, gossip, persisted.catalogue, getrandom::u64()?, Instant::START);
         let host = fleet.as_ref().map(|fleet| fleet.server());
-        let node = if me.uses_tls() { node.with_signatures(signatures) } else { node.with_affiliation(host) };
+        let node = if me.uses_tls() { node.with_signatures(persisted.signatures) } else { node.with_affiliation(host) };
         let node = if config.transfer.is_some() { node.with_prompt_record() } else { node };
         let (events, inbox) = mpsc::channel(EVENT_QUEUE);
         let (open, drained) = mpsc::channel(1);

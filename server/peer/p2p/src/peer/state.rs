@@ -19,7 +19,6 @@ use rusqlite::Connection;
 use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::JournalSeq;
 use shared::wire::signed::SignedUpdate;
-use shared::wire::update::FileUpdate;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, info, warn};
 
@@ -48,6 +47,8 @@ const SCHEMA: &str = "
 pub struct PersistedState {
     pub key: Key,
     pub catalogue: Catalogue,
+    /// The catalogue's entries that have a signature.
+    pub signatures: Vec<SignedUpdate>,
     /// Addresses of other peers saved by the previous run.
     pub known: Vec<SocketAddr>,
     /// Channels for persisting changes, or `None` if the peer has no data directory.
@@ -68,11 +69,9 @@ pub struct Journal {
 #[derive(Debug)]
 pub enum Change {
     /// File updates to store in the catalogue.
-    Updates(Vec<(JournalSeq, Arc<FileUpdate>)>),
+    Records(Vec<(JournalSeq, Record)>),
     /// Replaces the list of known peer addresses.
     Known(Vec<SocketAddr>),
-    /// Like [`Change::Updates`], for updates that may have a signature.
-    Records(Vec<(JournalSeq, Record)>),
 }
 
 /// Selects the identity key of a starting peer.
@@ -91,22 +90,13 @@ pub enum Identity {
 /// # Errors
 /// Fails if the directory, key or database is inaccessible.
 pub async fn load(dir: Option<&Path>, identity: Identity, tasks: &Tasks) -> Result<PersistedState, PeerError> {
-    Ok(load_signed(dir, identity, tasks).await?.0)
-}
-
-/// Like [`load`], but also returns the stored signatures.
-pub(super) async fn load_signed(
-    dir: Option<&Path>,
-    identity: Identity,
-    tasks: &Tasks,
-) -> Result<(PersistedState, Vec<SignedUpdate>), PeerError> {
     let Some(dir) = dir else {
         let key = match identity {
             Identity::Given(key) => key,
             Identity::Kept | Identity::New => Key::generate()?,
         };
-        let (catalogue, known) = (Catalogue::default(), Vec::new());
-        return Ok((PersistedState { key, catalogue, known, journal: None, set_aside: None }, Vec::new()));
+        let (catalogue, signatures, known) = (Catalogue::default(), Vec::new(), Vec::new());
+        return Ok(PersistedState { key, catalogue, signatures, known, journal: None, set_aside: None });
     };
     let (dir, path) = (dir.to_owned(), dir.join(FILE));
     let opened = spawn_blocking(move || open(&dir, identity)).await;
@@ -116,7 +106,7 @@ pub(super) async fn load_signed(
     let (changes, queue) = mpsc::channel(WRITE_QUEUE);
     let (done, stored) = watch::channel(JournalSeq::default());
     tasks.spawn(write(db, queue, done));
-    Ok((PersistedState { key, catalogue, known, journal: Some(Journal { changes, stored }), set_aside }, signatures))
+    Ok(PersistedState { key, catalogue, signatures, known, journal: Some(Journal { changes, stored }), set_aside })
 }
 
 /// Removes damaged rows and adds missing checksums. A failure, such as a full disk, does not prevent startup.
@@ -268,9 +258,6 @@ impl Batch {
         let mut batch = Self::default();
         for change in changes {
             match change {
-                Change::Updates(updates) => {
-                    batch.records.extend(updates.into_iter().map(|(seq, update)| (seq, Record::unsigned(update))));
-                }
                 Change::Records(records) => batch.records.extend(records),
                 Change::Known(known) => batch.known = Some(known),
             }
@@ -295,6 +282,7 @@ async fn commit(db: &Db, batch: Arc<Batch>) -> Result<(), DbError> {
 #[cfg(test)]
 mod tests {
     use shared::ids::PeerId;
+    use shared::wire::update::FileUpdate;
 
     use super::*;
 
@@ -308,7 +296,11 @@ mod tests {
         let (peer, mut journal) = (first.key.peer(), first.journal.unwrap());
         let update =
             FileUpdate::injected("a".parse().unwrap(), shared::ids::Version(1), shared::hybrid_clock::Stamp(1), peer);
-        journal.changes.send(Change::Updates(vec![(JournalSeq::default(), Arc::new(update))])).await.unwrap();
+        journal
+            .changes
+            .send(Change::Records(vec![(JournalSeq::default(), Record::unsigned(Arc::new(update)))]))
+            .await
+            .unwrap();
         drop(journal.changes);
         while journal.stored.changed().await.is_ok() {}
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "only the database and key remain after closing");

@@ -186,7 +186,7 @@ fn policy_survives_rotation_and_restore_and_is_not_a_machine() {
     }
     ca.copy_ca_to(&replacement);
     replacement.assert_announces_policy();
-    assert!(admin::members(replacement.dir()).unwrap().iter().all(|member| !member.revoked));
+    assert!(admin::members(replacement.dir()).unwrap().iter().all(|member| !member.record.revoked));
     assert!(!ca.load().is_revoked(&RESERVED_ID));
 }
 

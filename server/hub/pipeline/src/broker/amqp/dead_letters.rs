@@ -1,8 +1,7 @@
 //! Keeps the dead letters of each bridge queue apart, and requeues them.
 //!
-//! RabbitMQ sends all dead letters to one shared queue. That cannot change, because 0.1.0 declares the bridge queue and
-//! the shared queue with fixed arguments. Servers therefore move each message on to the dead-letter queue of its bridge
-//! queue. A 0.1.0 server has no such queue, so its messages stay in the shared one, where it expects them.
+//! RabbitMQ sends all dead letters to one shared queue. That cannot change, because the arguments of an existing queue
+//! are immutable. Servers therefore move each message on to the dead-letter queue of its bridge queue.
 
 use std::io;
 use std::time::Duration;
@@ -45,7 +44,7 @@ impl DeadLetters {
     pub(super) async fn open(connection: &Connection, broker: &Amqp) -> Result<Self, BrokerError> {
         let mut queue = dead_letter_queue(broker.queue());
         match topology::declare_dead_letter_queue(connection, &queue, broker.nodes.vhost()).await {
-            // Permissions written for 0.1.0 may list exact names.
+            // The user's permissions may list exact names.
             Err(error) if refusal(&error).is_some_and(|(code, _)| code == ACCESS_REFUSED) => {
                 warn!(
                     "[Broker] failed to declare the queue {queue}, so dead letters stay in {DEAD_QUEUE}; grant the \

@@ -1,7 +1,7 @@
 //! Encodes a catalogue entry as the JSON body of a row.
 //!
-//! The body is the update's JSON object with up to three more members, which release 0.1.0 ignores: `signer`,
-//! `signature` and `checksum`. Their order is fixed. The checksum covers every byte before it.
+//! The body is the update's JSON object with up to three more members: `signer`, `signature` and `checksum`. Their
+//! order is fixed. The checksum covers every byte before it.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -46,7 +46,7 @@ struct Channel {
 }
 
 enum Route {
-    Remote(Link, Option<ServerSource>),
+    Remote(Box<Link>, Option<ServerSource>),
     /// The server in this process, its pending request to synchronise, and its other requests.
     Local(Box<dyn LocalSession>, Option<Digests>, mpsc::Receiver<ToMachine>),
 }
@@ -200,7 +200,7 @@ impl Sender {
         let connected =
             |downloads: Downloads| downloads.connected(server, link.peer().unwrap_or(server), link.remote());
         let source = self.downloads.clone().map(connected);
-        let mut channel = Channel { server, route: Route::Remote(link, source), sent };
+        let mut channel = Channel { server, route: Route::Remote(Box::new(link), source), sent };
         let digests =
             timeout(HELLO_TIMEOUT, channel.sync_request(&self.tracker)).await.map_err(std::io::Error::from)??;
         on_accepted();
