@@ -1,11 +1,10 @@
-//! Data directories, peers and clients from before release 0.1.0.
+//! Data directories and peers from before release 0.1.0.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-use futures_util::StreamExt as _;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::node::Node;
 use grapevine_testbed::wait::TIMEOUT;
@@ -93,17 +92,6 @@ fn both_ends_learn_of_a_protocol_version_mismatch() {
     stream.read_to_end(&mut response).unwrap();
     assert!(String::from_utf8_lossy(&response).contains(MISMATCH), "{response:?}");
     peer.process().wait_for_log(MISMATCH);
-}
-
-#[tokio::test]
-async fn server_explains_a_watch_that_keeps_reconnecting() {
-    let fleet = Fleet::open(0, &[]);
-    let url = format!("{}/ws", fleet.url.replace("http", "ws"));
-    for _ in 0..20 {
-        let (mut socket, _) = tokio_tungstenite::connect_async(&url).await.unwrap();
-        socket.next().await.unwrap().unwrap();
-    }
-    fleet.server.process().wait_for_log("reads stream format 1, not 8");
 }
 
 mod slow {

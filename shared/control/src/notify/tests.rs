@@ -157,16 +157,19 @@ fn version_in_the_text_of_a_set_belongs_to_its_first_name() {
 }
 
 #[test]
-fn stored_backlog_keeps_its_order_and_hides_new_events_from_an_older_server() {
+fn stored_backlog_keeps_its_order_also_if_it_was_stored_in_two_lists() {
     let mut backlogs = Backlogs::default();
     backlogs.absent.machines.insert(PeerId([1; 32]));
     for event in [NotifyEvent::MachinesOffline, NotifyEvent::Offline, NotifyEvent::MachinesOnline] {
         backlogs.push(1, &Notification { event, ..message("a") });
     }
 
-    let stored = json!(backlogs);
-    assert_eq!(stored["receivers"][0]["messages"], json!([message("a")]));
-    assert_eq!(stored["offline"], json!([]));
+    let mut stored = json!(backlogs);
+    assert_eq!(serde_json::from_str::<Backlogs>(&stored.to_string()).unwrap(), backlogs);
+
+    let all = stored["receivers"][0]["messages"].take();
+    stored["receivers"][0]["messages"] = json!([all[1]]);
+    stored["receivers"][0]["more_messages"] = json!([[0, all[0]], [2, all[2]]]);
     assert_eq!(serde_json::from_str::<Backlogs>(&stored.to_string()).unwrap(), backlogs);
 }
 

@@ -174,6 +174,7 @@ pub struct StagesOut {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<Wait>,
     /// Always `true`. Without it, a client of Grapevine 0.7.0 warns that the server does not keep to `max-parallel`.
+    #[serde(default)]
     pub keeps_slots: bool,
     /// The machines that are held, each as `NAME (held by USER: MESSAGE)`.
     #[serde(default)]

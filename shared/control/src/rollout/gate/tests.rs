@@ -490,10 +490,10 @@ fn declared_services_have_their_own_slots_but_a_table_shares_those_of_its_name()
 }
 
 #[test]
-fn slots_survive_a_host_that_stores_only_turns() {
+fn holder_that_was_stored_without_a_slot_keeps_its_turn() {
     let mut fleet = rolling_back(1, 0);
-    let mut stored = serde_json::to_value(&fleet.stored(CODE).turns).unwrap();
-    stored.as_object_mut().unwrap().remove("slots").unwrap();
+    let Slot { machine, serial, .. } = fleet.stored(CODE).turns.slots[0];
+    let stored = serde_json::json!({ "holders": { machine.to_string(): { "claim": serial } }, "urgent_until_ms": 0 });
     fleet.stored(CODE).turns = serde_json::from_value(stored).unwrap();
     fleet.seen(1).contact = Contact::Offline;
     assert_eq!(fleet.step(), [1]);
