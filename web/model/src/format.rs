@@ -5,7 +5,7 @@ pub use shared::format::{bytes, counted};
 use shared::ids::FileId;
 
 /// Formats microseconds: `240 µs`, `7 ms`.
-pub(crate) fn micros(us: u64) -> String {
+pub fn micros(us: u64) -> String {
     if us < 1000 { format!("{us} µs") } else { millis(us / 1000) }
 }
 

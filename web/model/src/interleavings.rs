@@ -4,8 +4,7 @@
 pub type Order = [usize; 4];
 
 /// All possible interleavings.
-pub(crate) const ORDERS: [Order; 6] =
-    [[0, 0, 1, 1], [0, 1, 0, 1], [0, 1, 1, 0], [1, 0, 0, 1], [1, 0, 1, 0], [1, 1, 0, 0]];
+pub const ORDERS: [Order; 6] = [[0, 0, 1, 1], [0, 1, 0, 1], [0, 1, 1, 0], [1, 0, 0, 1], [1, 0, 1, 0], [1, 1, 0, 0]];
 
 /// Returns a description of each step and the final counter value: 2, or 1 if an increment was lost.
 pub fn run(order: Order) -> ([String; 4], u32) {

@@ -270,7 +270,7 @@ impl Model {
     }
 
     /// Returns the names of a peer's neighbours, in display order.
-    pub(crate) fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
+    pub fn neighbour_labels(&self, view: &PeerView) -> Vec<String> {
         let mut labels = SmallMap::<(Vec<u8>, String), ()>::new();
         for label in view.neighbours.iter().map(|peer| self.peer_label(peer)) {
             labels.put((format::natural(&label), label), ());

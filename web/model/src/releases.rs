@@ -137,7 +137,7 @@ fn runs_withdrawn(machine: &ReleaseMachine) -> bool {
 }
 
 /// Returns counts such as `1 failed, 11 live`.
-pub(crate) fn tally(cells: &[(&str, u32)]) -> String {
+pub fn tally(cells: &[(&str, u32)]) -> String {
     cells.iter().map(|(label, count)| format!("{count} {label}")).collect::<Vec<_>>().join(", ")
 }
 
@@ -180,7 +180,7 @@ fn stage_list(policy: &Policy) -> String {
 }
 
 /// Groups machines by the first line of their error, largest group first. Each group has its first machine's full error.
-pub(crate) fn error_groups(machines: &[ReleaseMachine]) -> Vec<(&str, Vec<String>)> {
+pub fn error_groups(machines: &[ReleaseMachine]) -> Vec<(&str, Vec<String>)> {
     let mut groups: BTreeMap<&str, (&str, Vec<String>)> = BTreeMap::new();
     for machine in machines {
         if let Some(error) = &machine.error {

@@ -146,7 +146,7 @@ impl Simulation {
 
     /// Returns lower bounds on the hops and time an update needs to reach every peer. `None` if the run has faults or
     /// manual actions.
-    pub(crate) fn least(&self) -> Option<(u32, Duration)> {
+    pub fn least(&self) -> Option<(u32, Duration)> {
         let is_fault_free = matches!(self.params.scenario, ScenarioName::OneSender | ScenarioName::RandomSenders)
             && self.manual_actions.is_empty();
         let hops = min_hops(self.hosts);

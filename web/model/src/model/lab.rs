@@ -101,7 +101,7 @@ impl LabView {
 }
 
 /// Describes a step as the log does, omitting the text of a logged message.
-pub(crate) fn step_label(step: &LabStep) -> String {
+pub fn step_label(step: &LabStep) -> String {
     if let LabStep::Logged { .. } = step { "logged message".to_owned() } else { step.to_string() }
 }
 

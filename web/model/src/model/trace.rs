@@ -141,17 +141,17 @@ impl Trace {
     }
 
     /// Returns whether an expected machine has failed or is offline.
-    pub(crate) fn is_alarm(&self) -> bool {
+    pub fn is_alarm(&self) -> bool {
         self.counts().is_some_and(|counts| counts.is_alarm())
     }
 
     /// Describes the rollout or, without a roster, delivery of the update.
-    pub(crate) fn result(&self) -> String {
+    pub fn result(&self) -> String {
         self.rollout.map_or_else(|| self.known(), Rollout::summary)
     }
 
     /// Describes delivery of the update, to follow "known to".
-    pub(crate) fn known(&self) -> String {
+    pub fn known(&self) -> String {
         match self.rollout {
             Some(Rollout::Counted(progress)) => progress.announcement("machine"),
             Some(Rollout::Queued) => "no machines yet".to_owned(),
@@ -161,7 +161,7 @@ impl Trace {
     }
 
     /// Describes replication of the content: the final result, or the progress so far.
-    pub(crate) fn bytes(&self) -> String {
+    pub fn bytes(&self) -> String {
         let summary = match self.rollout {
             Some(Rollout::Counted(progress)) => progress.content("machine"),
             Some(Rollout::Queued) => "waiting".to_owned(),
@@ -172,12 +172,12 @@ impl Trace {
     }
 
     /// Returns the status of the content replication stage or, with a roster, of the rollout.
-    pub(crate) fn bytes_step(&self) -> Step {
+    pub fn bytes_step(&self) -> Step {
         self.rollout.map_or_else(|| step_of(self.held, self.copies), rollout_step)
     }
 
     /// Describes any change since delivery completed: a deletion, a newer version or different peer counts.
-    pub(crate) fn since(&self) -> Option<String> {
+    pub fn since(&self) -> Option<String> {
         if self.is_deleted {
             return Some("since deleted".to_owned());
         }
@@ -191,7 +191,7 @@ impl Trace {
 
     /// Returns whether the rollout is complete. Without a roster, returns whether every peer, including offline ones,
     /// had the update when delivery completed or has it now.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub fn is_whole(&self) -> bool {
         if self.rollout.is_some() {
             return self.counts().is_some_and(|counts| counts.is_complete());
         }
@@ -202,7 +202,7 @@ impl Trace {
     }
 
     /// Returns the status of the rollout. Without a roster, it is done when all reachable peers have the update.
-    pub(crate) fn spread(&self) -> Step {
+    pub fn spread(&self) -> Step {
         self.rollout.map_or_else(|| step_of(self.arrival, self.reach), rollout_step)
     }
 }
@@ -235,7 +235,7 @@ fn delivery_summary(arrival: Option<Arrival>, reach: Option<Reach>) -> String {
 }
 
 /// Returns a progress line for each peer that is downloading or waiting for the file's content.
-pub(crate) fn pending_downloads(view: &FileView, name: impl Fn(&PeerId) -> String) -> Vec<String> {
+pub fn pending_downloads(view: &FileView, name: impl Fn(&PeerId) -> String) -> Vec<String> {
     let line = |(peer, copy): (&PeerId, &CopyView)| match &copy.state {
         CopyState::Whole => None,
         CopyState::Coming { held_bytes, bytes_per_second, from } => {
@@ -255,7 +255,7 @@ pub(crate) fn pending_downloads(view: &FileView, name: impl Fn(&PeerId) -> Strin
 }
 
 /// Formats peer counts, such as `2 of 5 peers, 1 behind, 2 down`.
-pub(crate) fn reach_summary(reach: &Reach) -> String {
+pub fn reach_summary(reach: &Reach) -> String {
     let all = match reach.members() {
         0 => "no local peers".to_owned(),
         members => format!("{} of {}", reach.have, format::counted(members.into(), "peer")),

@@ -13,7 +13,7 @@ use crate::format::{counted, natural, seconds};
 pub type Remaining = fn(&str) -> u64;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StageBox<'a> {
+pub struct StageBox<'a> {
     pub title: String,
     pub tone: Tone,
     pub is_current: bool,
@@ -42,7 +42,7 @@ pub fn counts(machines: &[&ReleaseMachine]) -> Vec<(&'static str, u32)> {
 }
 
 /// A machine without a stage, such as one that is offline, is in the last.
-pub(crate) fn boxes<'a>(release: &'a ReleaseOut, stages: &StagesOut, remaining_s: Remaining) -> Vec<StageBox<'a>> {
+pub fn boxes<'a>(release: &'a ReleaseOut, stages: &StagesOut, remaining_s: Remaining) -> Vec<StageBox<'a>> {
     let all = by_name(release);
     let last = stages.policy.stages.len();
     let describe = |(number, stage): (usize, &Stage)| {

@@ -42,7 +42,7 @@ impl Line {
     }
 
     /// Returns the text with a sign, so that success and failure differ by more than their colour.
-    pub(crate) fn marked(&self) -> String {
+    pub fn marked(&self) -> String {
         let mark = match self.tone {
             Tone::Bad => "✕ ",
             Tone::Good => "✓ ",
