@@ -132,7 +132,7 @@ pub fn expand(text: &str) -> Result<Vec<String>, FilterError> {
 }
 
 /// Splits off a character class, `**` or one character.
-fn next_token(text: &str) -> Option<(&str, &str)> {
+pub fn next_token(text: &str) -> Option<(&str, &str)> {
     // The first member of a class may be `]`.
     let members = text.strip_prefix("[!").or_else(|| text.strip_prefix('['));
     let class = members.and_then(|members| members.strip_prefix(|_| true)?.split_once(']'));

@@ -8,7 +8,7 @@ use gix_ignore::Search;
 use gix_ignore::glob::pattern::Case;
 use gix_ignore::search::Ignore;
 use glob::Pattern;
-use grapevine_base::name_filter::expand;
+use grapevine_base::name_filter::{expand, next_token};
 use grapevine_base::text;
 
 use crate::error::TreeError;
@@ -73,20 +73,39 @@ fn has_alternatives(line: &str) -> bool {
     line.split_once('{').is_some_and(|(_, rest)| rest.contains(','))
 }
 
-/// Returns the rule and the expansions of its braces. Fails for a broken class, which git lets match nothing.
+/// Expands the braces of a rule. Fails for a mistyped one, which git would let match nothing, and so publish everything.
 fn alternatives(line: &str) -> Result<Vec<String>, String> {
-    let is_broken = |class: &str| {
-        !class.ends_with(']')
-            || class.as_bytes().windows(3).any(|it| matches!(it, [low, b'-', high] if low > high && *high != b']'))
-    };
-    let unescaped = line.replace("\\[", "");
-    if unescaped.split_inclusive(']').filter_map(|part| part.split_once('[')).any(|(_, class)| is_broken(class)) {
-        return Err("a character class is not closed, or its range is reversed".to_owned());
+    // `expand` knows no backslash and splits at every comma, so each literal that it would misread becomes a class.
+    let mut rule = String::new();
+    let mut depth = 0_u32;
+    let mut rest = line;
+    while let Some((token, after)) = next_token(rest) {
+        rest = after;
+        match token {
+            "{" => depth += 1,
+            "}" => depth = depth.checked_sub(1).ok_or("a brace is closed, but not opened")?,
+            class if is_reversed(class) => return Err(format!("the range in {class} is reversed")),
+            _ => {}
+        }
+        let escaped = rest.get(..1).filter(|next| token == "\\" && "{},[*\\".contains(next));
+        rest = rest.get(escaped.map_or(0, str::len)..).unwrap_or_default();
+        match (token, escaped) {
+            (_, Some("\\")) => rule.push_str("\\\\"),
+            (_, Some(literal)) | (literal @ "[", None) => rule.extend(["[", literal, "]"]),
+            (",", None) if depth == 0 => rule.push_str("[,]"),
+            _ => rule.push_str(token),
+        }
     }
 
-    let mut rules = if has_alternatives(line) { expand(line).map_err(|error| error.to_string())? } else { Vec::new() };
-    rules.push(line.to_owned());
-    Ok(rules)
+    if depth > 0 {
+        return Err("a brace is not closed".to_owned());
+    }
+    expand(&rule).map_err(|error| error.to_string())
+}
+
+fn is_reversed(class: &str) -> bool {
+    let members: Vec<char> = class.chars().skip(1).collect();
+    members.windows(3).any(|range| matches!(range, [low, '-', high] if low > high && *high != ']'))
 }
 
 /// A rule applies from `root`. Git applies it from `base`, the file's directory, so a path from there counts too.
@@ -120,12 +139,38 @@ mod tests {
         assert_eq!(ignored, [Some(true), Some(true), None]);
     }
 
+    fn read(rule: &str) -> Result<RuleFile, TreeError> {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("rules"), rule).unwrap();
+        RuleFile::read(&dir.path().join("rules"), &dir.path().canonicalize().unwrap())
+    }
+
     #[test]
-    fn other_files_expand_braces_and_refuse_broken_classes() {
-        assert_eq!(alternatives("*.{key,pem}").unwrap(), ["*.key", "*.pem", "*.{key,pem}"]);
-        assert!(
-            ["a,b", "[a-z]", "[z-]", "[[:digit:]]", "\\[a"].iter().all(|rule| alternatives(rule).unwrap() == [*rule])
-        );
-        assert!(["[z-a]", "[a", "[a][b"].iter().all(|rule| alternatives(rule).is_err()));
+    fn other_files_expand_braces_and_nothing_else() {
+        for (rule, excluded, kept) in [
+            ("*.{key,pem}", "a.pem", "a.txt"),
+            ("*.{pem}", "a.pem", "a.txt"),
+            ("*.{c,h},v", "x.c,v", "x.c"),
+            ("a,b", "a,b", "a"),
+            (r"\{a\,b\}", "{a,b}", "a"),
+            (r"a\\{b,c}", r"a\b", "ab"),
+            (r"a\**", "a*b", "ab"),
+            (r"\[a]", "[a]", "a"),
+            ("[a", "[a", "a"),
+            ("[z-]", "-", "a"),
+            ("[[:digit:]]", "1", "a"),
+            ("a/**/b", "a/x/y/b", "a/c"),
+        ] {
+            let rules = read(rule).unwrap();
+            let verdicts = [excluded, kept].map(|name| rules.verdict(&rules.base.join(name), false));
+            assert_eq!(verdicts, [Some(true), None], "{rule}");
+        }
+    }
+
+    #[test]
+    fn other_files_refuse_a_mistyped_rule() {
+        for rule in ["*.{key,pem", "*.key,pem}", "[z-a]"] {
+            assert!(read(rule).is_err(), "{rule}");
+        }
     }
 }
