@@ -25,6 +25,8 @@ pub enum ClientError {
     Build(String),
     #[error("failed to connect to {0} (check the server URL)")]
     Connect(HostPort, #[source] io::Error),
+    #[error("failed to connect to {0} through the proxy {1} (check the proxy, or bypass it with NO_PROXY)")]
+    Proxy(HostPort, String, #[source] io::Error),
     #[error("the connection to {0} ended without a complete HTTP response: {1}")]
     Interrupted(HostPort, String),
     #[error("the server did not respond within {0:.0?}")]
@@ -69,7 +71,7 @@ impl ClientError {
     pub fn is_transient(&self) -> bool {
         match self {
             // rustls reports a rejected handshake as invalid data.
-            Self::Connect(_, error) => error.kind() != io::ErrorKind::InvalidData,
+            Self::Connect(_, error) | Self::Proxy(_, _, error) => error.kind() != io::ErrorKind::InvalidData,
             Self::Interrupted(..) | Self::Timeout(_) => true,
             Self::Rejected { status, .. } => matches!(status.as_u16(), 408 | 429 | 502..=504),
             _ => false,
@@ -131,8 +133,11 @@ impl ClientError {
             Some(cause) if cause.kind() == io::ErrorKind::InvalidData => tls::handshake_error(&endpoint.host, cause),
             cause => io::Error::new(cause.map_or(io::ErrorKind::Other, io::Error::kind), root_cause(error)),
         };
-        let route = endpoint.proxy_place().map(|proxy| format!("through the proxy {proxy}: ")).unwrap_or_default();
-        Self::Connect(place, io::Error::new(cause.kind(), printable(&format!("{route}{cause}"))))
+        let cause = io::Error::new(cause.kind(), printable(&cause.to_string()));
+        match endpoint.proxy_place() {
+            Some(proxy) => Self::Proxy(place, printable(&proxy), cause),
+            None => Self::Connect(place, cause),
+        }
     }
 }
 

@@ -131,6 +131,9 @@ pub fn print_hold(machine: &MachineOut, json: bool, out: &mut impl Write) -> io:
     let name = printable(&machine.name);
     match &machine.hold {
         Some(hold) if hold.confirmed => writeln!(out, "{name}: {}", hold.describe()),
+        Some(hold) if machine.legacy => {
+            writeln!(out, "{name}: {}; its peer is too old to obey, so stop or upgrade it", hold.describe())
+        }
         Some(hold) => writeln!(out, "{name}: {}; it has not confirmed, and obeys once it reconnects", hold.describe()),
         None => writeln!(out, "{name}: not held; it catches up in its turn"),
     }
@@ -221,7 +224,7 @@ fn notes(machine: &MachineOut) -> String {
     let properties = [
         (machine.files_failed > 0, failed.as_str()),
         (machine.local, "local"),
-        (machine.legacy, "legacy"),
+        (machine.legacy, "legacy: upgrade it"),
         (machine.ephemeral, "ephemeral"),
         (has_reported && !machine.stores_content, "stores no content"),
     ];

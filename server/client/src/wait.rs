@@ -205,10 +205,12 @@ impl Wait {
         let version = match &delivery.stages {
             Some(stages) if stages.is_open() => stages.version,
             // A listing has only the counts.
-            None if delivery.machines.is_empty() && delivery.counts.offline > 0 => delivery.version,
+            None if delivery.machines.is_empty() && self.terms.quorum().needs_offline(&delivery.counts) => {
+                delivery.version
+            }
             Some(_) | None => return,
         };
-        let query = RolloutQuery { version: Some(version), ..RolloutQuery::default() };
+        let query = RolloutQuery { version: Some(version), wait: None, accept_legacy: self.terms.accept_legacy };
         // The wait itself deals with an unavailable server.
         if !self.is_over()
             && let Ok(delivery) = self.client.once().delivery(&delivery.id, query).await

@@ -1,6 +1,6 @@
 //! How the client commands reach a server: its URL, a password in it, and forward proxies.
 
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::mpsc::{self, Receiver};
@@ -10,6 +10,7 @@ use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::ports::free_ports;
 use grapevine_testbed::proxy::Proxy;
+use grapevine_testbed::wait::TIMEOUT;
 use rustix::net::sockopt::tcp_user_timeout;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 
@@ -186,6 +187,24 @@ fn only_an_https_url_uses_the_proxy_in_the_environment() {
         let Outcome { stderr, .. } = expect(1, command(args, "https", closed).env("HTTPS_PROXY", down));
         assert!(stderr.contains("through the proxy 127.0.0.1:") && !stderr.contains("hunter2"), "{stderr}");
     }
+}
+
+#[test]
+fn socks_proxy_in_the_environment_is_used() {
+    let (fleet, trust) = https_server();
+    let workspace = Workspace::new(&fleet);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut command = workspace.command(&format!("ls --url https://127.0.0.1:{} {trust}", fleet.port));
+    command.env("ALL_PROXY", format!("socks5://{}", listener.local_addr().unwrap())).env("GRAPEVINE_RETRY_FOR", "0");
+
+    let (sender, greetings) = mpsc::channel();
+    thread::spawn(move || {
+        let mut version = [0];
+        listener.accept().unwrap().0.read_exact(&mut version).unwrap();
+        sender.send(version).unwrap();
+    });
+    assert!(expect(1, &mut command).stderr.contains("through the proxy"));
+    assert_eq!(greetings.recv_timeout(TIMEOUT), Ok([5]));
 }
 
 /// The kernel would otherwise end a paused upload before the client's own stall limit.

@@ -147,7 +147,11 @@ impl Client {
     /// Publishes stored content at most once. All attempts have one key, under which the server remembers the outcome.
     async fn commit(&self, build: impl Fn() -> RequestBuilder, limit: Duration) -> Result<PublishOut, ClientError> {
         let key = new_commit_id()?;
-        self.send(|| build().header(IDEMPOTENCY_KEY, &key), limit).await?.json()
+        match self.send(|| build().header(IDEMPOTENCY_KEY, &key), limit).await {
+            Ok(response) => response.json(),
+            // An attempt whose response was lost may have committed, even if the server refuses the next one.
+            Err(error) => self.once().outcome(&key).await.ok().flatten().ok_or(error),
+        }
     }
 
     /// Returns what an upload with the key `id` has published, once the server has finished with it.

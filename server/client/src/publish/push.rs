@@ -277,7 +277,9 @@ impl Session {
         {
             return Ok(Some(published));
         }
-        retry.pause(error).await.map(|()| None)
+        // A proxy may hide the outcome. Each attempt sends the content again, so the time for retries limits them.
+        let paused = if error.is_commit_in_progress() { retry.back_off(error).await } else { retry.pause(error).await };
+        paused.map(|()| None)
     }
 
     /// Fails if the server would refuse the push.

@@ -167,7 +167,7 @@ impl Session {
 
     /// Lists the commands for a service's names. It chooses none, because a name may belong to many other services.
     async fn explain_service(&self, name: &Name) -> Option<PublishError> {
-        let service = self.client.service(name.as_str()).await.ok()?;
+        let service = self.client.once().service(name.as_str()).await.ok()?;
         let published = service.names.iter().filter(|it| it.version.is_some());
         let names = published.filter_map(|it| it.name.parse::<QualifiedName>().ok());
         let commands = names.map(|it| Hint::for_name("rollback", it.owner.as_str(), it.name.as_str()).to_string());

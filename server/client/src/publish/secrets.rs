@@ -123,7 +123,8 @@ impl Session {
     }
 
     pub(super) async fn warn_without_readers(&self, readers: &Labels) {
-        if let Some(warning) = self.client.roster().await.ok().and_then(|all| no_readers_warning(&all, readers)) {
+        if let Some(warning) = self.client.once().roster().await.ok().and_then(|all| no_readers_warning(&all, readers))
+        {
             warn(&format!("{warning}; see {}", Hint::client("machines")));
         }
     }

@@ -63,14 +63,19 @@ impl Stoppages {
 pub(super) struct Absentees(Mutex<BTreeSet<PeerId>>);
 
 impl Absentees {
-    /// Names each offline machine once, with the remedy.
+    /// Names each offline or legacy machine once, with the remedy.
     pub(super) fn report(&self, delivery: &DeliveryOut) {
         let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let offline = delivery.machines.iter().filter(|machine| machine.state == RolloutState::Offline);
-        let new: Vec<_> = offline.filter(|machine| reported.insert(machine.id)).collect();
+        let absent =
+            delivery.machines.iter().filter(|it| matches!(it.state, RolloutState::Offline | RolloutState::Legacy));
+        let new: Vec<_> = absent.filter(|machine| reported.insert(machine.id)).collect();
 
         let (named, others) = new.split_at(new.len().min(MAX_NAMED));
         for machine in named {
+            if machine.state == RolloutState::Legacy {
+                warn!("waiting for {}, which {}", printable(&machine.name), printable(&machine.detail));
+                continue;
+            }
             let remedy = if machine.drained {
                 format!("start it, and run {}", Hint::client("machines undrain").operand(&machine.name))
             } else {

@@ -27,9 +27,10 @@ impl Quorum {
         u64::from(counts.done) >= self.required(counts.expected)
     }
 
-    /// Returns whether the quorum cannot be met unless an offline machine returns.
+    /// Returns whether the quorum cannot be met unless an offline or legacy machine returns.
     pub(super) fn needs_offline(self, counts: &RolloutCounts) -> bool {
-        counts.offline > 0 && u64::from(counts.expected.saturating_sub(counts.offline)) < self.required(counts.expected)
+        let absent = counts.offline.saturating_add(counts.legacy);
+        absent > 0 && u64::from(counts.expected.saturating_sub(absent)) < self.required(counts.expected)
     }
 
     /// Returns whether the quorum cannot be met unless a failed machine recovers.

@@ -110,7 +110,8 @@ fn row(
             (RolloutState::Failed, error.iter().flat_map(|it| it.lines()).next().unwrap_or_default())
         }
         _ if base.machine_state != MachineState::Online && (rollout.is_open() || ended.is_none()) => {
-            (RolloutState::Offline, base.detail.as_str())
+            let state = if base.state == RolloutState::Legacy { base.state } else { RolloutState::Offline };
+            (state, base.detail.as_str())
         }
         _ if !rollout.is_open() => (ended.unwrap_or(RolloutState::Pending), "the rollout was aborted"),
         Some(ReleaseState::Trying) => (RolloutState::Fetching, "trying the candidate"),

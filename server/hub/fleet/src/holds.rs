@@ -37,7 +37,7 @@ impl Fleet {
             } else if machine.is_reporter() {
                 Err(HoldError::NoDeployment(name))
             } else {
-                Err(HoldError::Unreported { name, absence: machine.absence() })
+                Err(HoldError::Unreported { name, absence: machine.silence() })
             }
         })?;
         // Every new mark ends the machine's slot, which an `unhold` without a hold must not do.

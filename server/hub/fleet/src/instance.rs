@@ -41,13 +41,17 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// Returns `None` if the machine has none of `names` in the service.
+    /// Returns `None` if the machine has none of `names` in the service. A legacy machine may never have said which
+    /// service has a name, and then belongs to every one that does.
     pub(crate) fn of_service(id: PeerId, machine: &'a Machine, service: &str, names: &[NameKey]) -> Option<Self> {
         let records = names.iter().filter_map(|name| machine.records.get(name));
         let records: Vec<_> = records.filter(|record| is_in(record, service)).collect();
         let reports = records.iter().flat_map(|record| machine.reports_on(record.name));
         let reports = reports.filter(|(own, _)| own.declared.iter().any(|name| name == service)).collect();
-        (!records.is_empty()).then_some(Self { id, machine, records, reports, hidden: &[] })
+
+        let is_unknown = |name| machine.info.deployments.contains(name) && !machine.records.contains_key(name);
+        let may_belong = machine.is_legacy() && names.iter().any(is_unknown);
+        (may_belong || !records.is_empty()).then_some(Self { id, machine, records, reports, hidden: &[] })
     }
 
     pub(crate) fn hiding(self, hidden: &'a [NameKey]) -> Self {

@@ -321,7 +321,7 @@ impl Machine {
         Facts {
             presence: self.presence(),
             has_departed: self.state == MachineState::Stopped && is_disposable,
-            is_legacy: self.source == MachineSource::Legacy,
+            is_legacy: self.is_legacy(),
             ..Facts::default()
         }
     }
@@ -329,6 +329,10 @@ impl Machine {
     /// Returns whether a server has accepted its reports, and has not refused it since.
     pub(crate) fn is_reporter(&self) -> bool {
         matches!(self.source, MachineSource::Local | MachineSource::Remote)
+    }
+
+    pub(crate) fn is_legacy(&self) -> bool {
+        self.source == MachineSource::Legacy
     }
 
     pub(crate) fn hold_mark(&self) -> HoldMark {
@@ -356,7 +360,7 @@ impl Machine {
             since: clock::rfc3339(mark.at_ms),
             user,
             message,
-            confirmed: self.knows_hold(),
+            confirmed: self.knows_hold() && !self.is_legacy(),
         })
     }
 
@@ -364,12 +368,18 @@ impl Machine {
     pub(crate) fn absence(&self) -> String {
         let age = self.last_seen_ms.map(|ms| age(clock::now_ms().saturating_sub(ms) / 1000));
         match (self.state, age) {
-            _ if self.source == MachineSource::Legacy => upgrade_notice(&self.info.version),
+            _ if self.is_legacy() => upgrade_notice(&self.info.version),
             (MachineState::Stopped, Some(age)) => format!("stopped {age} ago"),
             (_, Some(age)) => format!("last seen {age} ago"),
             (_, None) if self.in_census => "joined the overlay but has never reported; see --report-to".to_owned(),
             (_, None) => "has never reported".to_owned(),
         }
+    }
+
+    /// Says why a machine that is no reporter does not report, and what to do.
+    pub(crate) fn silence(&self) -> String {
+        let has_started = self.is_legacy() || self.in_census;
+        self.absence() + if has_started { "" } else { "; start its peer, or forget the machine" }
     }
 
     pub(crate) fn presence(&self) -> Presence {
@@ -485,7 +495,7 @@ impl Machine {
             state: self.state,
             addr: self.addr(),
             local: self.source == MachineSource::Local,
-            legacy: self.source == MachineSource::Legacy,
+            legacy: self.is_legacy(),
             stores_content: self.info.stores_content,
             files: self.files.count(index.live()),
             files_behind: self.files_behind(),
@@ -505,7 +515,7 @@ impl Machine {
             addr: self.addr(),
             version: Some(printable(&self.info.version)).filter(|version| !version.is_empty()),
             local: self.source == MachineSource::Local,
-            legacy: self.source == MachineSource::Legacy,
+            legacy: self.is_legacy(),
             ephemeral: self.is_ephemeral(),
             stores_content: self.info.stores_content,
             free_bytes: self.info.free_bytes,

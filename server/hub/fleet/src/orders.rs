@@ -128,9 +128,7 @@ impl Fleet {
             let machine = roster.machines().get(&id).ok_or(OrderError::NotFound)?;
             match printable(&machine.name) {
                 _ if !is_drained || machine.is_draining() => Ok(machine.drain_mark()),
-                name if machine.info.deployments.is_empty() && !machine.is_reporter() => {
-                    Err(OrderError::Unreported { name, absence: machine.absence() })
-                }
+                name if !machine.is_reporter() => Err(OrderError::Unreported { name, absence: machine.silence() }),
                 name if machine.info.deployments.is_empty() => Err(OrderError::NoDeployment(name)),
                 name if machine.is_held() => Err(OrderError::Held(name)),
                 _ => Ok(machine.drain_mark()),

@@ -118,7 +118,7 @@ mod slow {
         late.kill();
         fleet.wait_for_machine("late", MachineState::Offline).await;
 
-        cluster_command(fleet.server.dir(), &["require-signatures", "--force"]);
+        cluster_command(fleet.server.dir(), &["require-signatures"]);
         let genuine = "deleted=d forged=f frozen=Z named=n untouched=u";
         wait_for_exports(&exports[..2], genuine).await;
         let rollout = fleet.wait_for_rollout(&files[1], |rollout| rollout.done >= 3).await;

@@ -27,7 +27,7 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn unknown_versions_need_force_and_the_policy_reaches_members() {
+    async fn policy_is_set_on_the_ca_machine_and_reaches_members() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(run(&["init", "--allow-unsigned", "--data-dir", path(&dir)]).0, 0);
         let fleet = Fleet::start(dir, false, 1, &[]);
@@ -39,15 +39,13 @@ mod slow {
         let require =
             |dir: &Path, flags: &[&str]| run(&[&["require-signatures", "--data-dir", path_of(dir)], flags].concat());
 
-        let (code, output) = require(bridge.path(), &["--force"]);
+        let (code, output) = require(bridge.path(), &[]);
         assert!(code == 2 && output.contains("not on this machine"), "{output}");
-        let (code, output) = require(fleet.server.dir(), &[]);
-        assert!(code == 1 && output.contains("  bridge  ") && output.contains("version unknown"), "{output}");
         assert!(!is_required(fleet.server.dir()));
 
-        assert_eq!(require(fleet.server.dir(), &["--force"]).0, 0);
+        assert_eq!(require(fleet.server.dir(), &[]).0, 0);
         peer.wait_for_log("now requires signed updates");
         assert!(is_required(machine.path()) && is_required(member(&fleet, Role::Peer).await.path()));
-        assert_eq!(require(fleet.server.dir(), &[]), (0, "Signatures are already required.\n".to_owned()));
+        assert_eq!(require(fleet.server.dir(), &["--force"]), (0, "Signatures are already required.\n".to_owned()));
     }
 }

@@ -101,7 +101,7 @@ async fn old_peer_is_told_to_upgrade_and_no_wait_counts_it_as_done() {
         assert!(matches!(link.receive().await.unwrap(), ToMachine::Refused { reason } if reason.ends_with(NOTICE)));
     }
     fleet.server.process().wait_for_log(NOTICE);
-    assert!(workspace.run("machines").contains("legacy"));
+    assert!(workspace.run("machines").contains("legacy: upgrade it"));
 
     workspace.write("app", "content");
     workspace.run("push app --wait 1m --accept-legacy");
@@ -109,6 +109,7 @@ async fn old_peer_is_told_to_upgrade_and_no_wait_counts_it_as_done() {
     workspace.expect(1, "status");
     let waited = workspace.expect(3, "status app --wait 1s");
     assert!(waited.stdout.contains("1 of 2 machines done, 1 legacy") && waited.stdout.contains(NOTICE), "{waited:?}");
+    assert!(waited.stderr.contains(&format!("which {NOTICE}")), "{waited:?}");
     assert_eq!(fleet.server.process().count(NOTICE), 1);
 }
 
@@ -120,6 +121,6 @@ async fn machine_that_has_never_reported_is_not_called_too_old() {
     eventually("the machine is listed", async || workspace.run("machines --json").contains(&id.to_string())).await;
 
     for order in ["hold", "drain"] {
-        workspace.refuses(&format!("machines {order} {id}"), "has never reported");
+        workspace.refuses(&format!("machines {order} {id}"), "has never reported; start its peer");
     }
 }

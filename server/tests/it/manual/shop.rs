@@ -146,7 +146,8 @@ impl Shop {
         let is_soaking = |number: &usize| {
             let read = |path: &str| self.workspace.read(&format!("web-{number}/{path}"));
             let state: serde_json::Value = serde_json::from_str(&read(".live.releases/state.json")).unwrap();
-            read("live/page") == page && state["trial"]["soak"].is_object() && state["must_undrain"] == false
+            let is_drained = matches!(state["service"]["phase"].as_str(), Some("draining" | "drained" | "undraining"));
+            read("live/page") == page && state["trial"]["soak"].is_object() && !is_drained
         };
         eventually("a machine soaks", async || (0..self.peers.len()).any(|number| is_soaking(&number))).await;
         let number = (0..self.peers.len()).find(is_soaking).unwrap();

@@ -62,6 +62,20 @@ fn retry_after_a_lost_response_does_not_overwrite_a_later_push() {
 }
 
 #[test]
+fn rollback_that_has_committed_succeeds_without_another_attempt() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    for content in ["one", "two"] {
+        workspace.write("app", content);
+        workspace.run("push app");
+    }
+
+    let lost = Proxy::start(fleet.port).interrupt("POST", Interruption::Response(0));
+    let outcome = workspace.run_interrupted("rollback app --retry-for 0", lost, || ());
+    assert!(outcome.status == Some(0) && outcome.stdout.starts_with("app v3: "), "{outcome:?}");
+}
+
+#[test]
 fn source_that_changes_during_the_upload_is_not_published() {
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);

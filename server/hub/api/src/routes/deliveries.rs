@@ -74,7 +74,7 @@ pub(crate) async fn get(
         changes.mark_unchanged();
         let (file, latest) = match state.store.file_in(scope.clone(), id.clone(), version).await {
             Err(StoreError::NotFound) if version.is_some() => {
-                return of_candidate(&state, scope, id, version, wait.is_some()).await;
+                return Ok(Json(expect(of_candidate(&state, scope, id, version, wait.is_some()).await?)));
             }
             found => found?,
         };
@@ -106,15 +106,15 @@ async fn of_candidate(
     id: FileId,
     version: Option<Version>,
     is_waiting: bool,
-) -> Result<Json<DeliveryOut>, ApiError> {
+) -> Result<DeliveryOut, ApiError> {
     // Read first, so that a promotion in between is seen.
     let rollout = state.store.staged_rollout(id.clone()).await?;
     let (latest, _) = state.store.file_in(scope, id, None).await?;
     if Some(latest.version) == version {
-        return Ok(Json(state.swarm.fleet().delivery(&latest, latest.version)));
+        return Ok(state.swarm.fleet().delivery(&latest, latest.version));
     }
     let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
-    Ok(Json(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting)))
+    Ok(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting))
 }
 
 pub(super) fn parse_wait(text: &str) -> Result<Duration, ApiError> {

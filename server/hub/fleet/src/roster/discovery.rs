@@ -22,12 +22,17 @@ impl Roster {
         let id = record.peer;
         if record.version.ends_with(SERVER_SUFFIX) {
             // Until it was upgraded, another server's origin peer may have looked like a machine.
-            if self.machines.get(&id).is_some_and(|machine| machine.source == MachineSource::Legacy) {
+            if self.machines.get(&id).is_some_and(Machine::is_legacy) {
                 self.forget(id);
             }
             return;
         }
-        let may_add = !record.left && !self.forgotten.contains_key(&id) && self.machines.len() < MAX_MACHINES;
+
+        // A forgotten machine returns with its first report, which a legacy one may never send.
+        let version = Advert::split(&record.version).0.to_owned();
+        let has_returned = |forgotten_ms: &u64| is_too_old(&version) && record.started > *forgotten_ms;
+        let may_add =
+            !record.left && self.forgotten.get(&id).is_none_or(has_returned) && self.machines.len() < MAX_MACHINES;
         if !self.machines.contains_key(&id) && !may_add {
             return;
         }
@@ -41,7 +46,6 @@ impl Roster {
         machine.set_state(if record.left { MachineState::Stopped } else { MachineState::Offline });
 
         let has_moved = machine.info.addr != addr;
-        let version = Advert::split(&record.version).0.to_owned();
         let info = MachineInfo { version, addr, ..machine.info.clone() };
         if is_too_old(&info.version) {
             self.list_as_legacy(id, info);
@@ -56,7 +60,7 @@ impl Roster {
     /// Lists a machine that is not online as `legacy`. Its peer retries every few seconds, which must cause no write.
     pub(super) fn list_as_legacy(&mut self, id: PeerId, info: MachineInfo) {
         let info = MachineInfo { free_bytes: None, neighbours: Vec::new(), conditions: Vec::new(), ..info };
-        let listed = self.machines.get(&id).filter(|machine| machine.source == MachineSource::Legacy);
+        let listed = self.machines.get(&id).filter(|machine| machine.is_legacy());
         match listed {
             Some(machine) if machine.info == info => return,
             Some(_) => {}

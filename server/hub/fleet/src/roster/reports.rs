@@ -76,7 +76,12 @@ impl Roster {
             let refusal = Refusal::TooOld(info.version.clone());
             info.addr = observed(info.addr, remote);
             self.list_as_legacy(peer, info);
-            self.machines.entry(peer).and_modify(|machine| machine.member = member);
+            let machine = self.entry(peer);
+            (machine.member, machine.last_seen_ms) = (member, Some(clock::now_ms()));
+            if machine.state == MachineState::Stopped {
+                machine.set_state(MachineState::Offline);
+                self.touch(peer);
+            }
             return Err(refusal);
         }
 

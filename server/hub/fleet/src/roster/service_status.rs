@@ -68,6 +68,7 @@ impl Instance<'_> {
         match self.is_healthy() {
             Some(false) => VerdictState::Unhealthy,
             _ if machine.is_held() => VerdictState::Held,
+            _ if machine.is_legacy() => VerdictState::Offline,
             _ if records.iter().all(|it| machine.is_in_maintenance(it.name)) => VerdictState::Drained,
             _ if machine.state == MachineState::Stopped => VerdictState::Stopped,
             _ if machine.presence() == crate::standing::Presence::Reconnecting => VerdictState::Reconnecting,
@@ -92,7 +93,7 @@ impl Instance<'_> {
             held: machine.is_held(),
             healthy: self.is_healthy(),
             runs: Vec::new(),
-            detail: None,
+            detail: machine.is_legacy().then(|| machine.absence()),
             wait: records.iter().filter_map(|it| machine.wait(it.name)).max().cloned(),
             restart,
         }

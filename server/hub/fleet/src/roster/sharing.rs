@@ -38,8 +38,14 @@ impl Roster {
             let is_first_report = |listed: &StoredMachine| {
                 listed.source == MachineSource::Unreported && own.source == MachineSource::Remote
             };
-            if listed.is_none_or(|listed| is_first_report(listed) || (machine.connection.is_some() && differs(listed)))
-            {
+            // A legacy machine has no connection, but this host may have refused it since the entry was written.
+            let is_refused = machine.is_legacy() && machine.last_seen_ms >= entry.map(|entry| entry.at_ms);
+            let is_news = |listed: &StoredMachine| {
+                is_first_report(listed)
+                    || (is_refused && listed.source != own.source)
+                    || ((is_refused || machine.connection.is_some()) && differs(listed))
+            };
+            if listed.is_none_or(is_news) {
                 changes.insert(*id, RosterEntry { at_ms: later_than(entry), machine: Some(own) });
             }
         }
@@ -63,9 +69,10 @@ impl Roster {
             (Some(known), Some(listed))
                 if is_outdated(known)
                     && known.source != MachineSource::Local
-                    && description(known).info != listed.info =>
+                    && (description(known).info != listed.info
+                        || known.is_legacy() != (listed.source == MachineSource::Legacy)) =>
             {
-                if known.source == MachineSource::Unreported {
+                if !known.is_reporter() || listed.source == MachineSource::Legacy {
                     known.source = listed.source;
                 }
                 known.member = listed.member;

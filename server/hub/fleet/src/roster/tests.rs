@@ -3,11 +3,14 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::delivery::DeliveryMachine;
 use grapevine_control::wire::deploy_status::{Details, LiveRelease};
 use grapevine_control::wire::roster::SharedRoster;
 use grapevine_control::wire::status_message::ToServer;
+use grapevine_control::wire::turn::{Hold, HoldMark};
+use grapevine_control::wire::verdict::VerdictState;
 use grapevine_net::pki::member_registry::EnrolledPeer;
 use shared::gossip::close_reason;
 use shared::gossip::close_reason::Refusal::RevokedSigner;
@@ -27,6 +30,7 @@ use super::*;
 use crate::file_states::FileStates;
 use crate::roster::reports::{Refusal, Ticket};
 use crate::store::{ROSTER_FILE, Store, member_names};
+use crate::{ServiceDetail, ServicePart};
 
 const SERVER: PeerId = PeerId([0; 32]);
 const PEER: PeerId = PeerId([1; 32]);
@@ -333,6 +337,60 @@ fn census_lists_an_old_peer_as_legacy_and_a_silent_one_as_offline() {
     server.forget(PEER);
     server.recorded(&record("0.1.0"));
     assert_eq!(server.list(), []);
+    server.recorded(&Record { started: u64::MAX, ..record("0.1.0") });
+    assert_eq!(row(&mut server, &file).state, RolloutState::Legacy, "it has started since it was forgotten");
+}
+
+#[test]
+fn stopped_machine_that_returns_with_an_old_peer_is_expected_again() {
+    let (mut server, file) = (roster(Loaded::default()), update(1, 1));
+    server.set_enrolled(vec![EnrolledPeer { machine: PEER, name: "web".to_owned(), ephemeral: true }]);
+    let ticket = join(&mut server, Vec::new()).0;
+    server.disconnect(ticket, MachineState::Stopped);
+    server.register(&file, true);
+    assert_eq!(row(&mut server, &file).state, RolloutState::Skipped);
+
+    connect(&mut server, old_hello()).unwrap_err();
+    assert_eq!(row(&mut server, &file).state, RolloutState::Legacy);
+}
+
+#[test]
+fn legacy_machine_keeps_its_service_incomplete_and_confirms_no_hold() {
+    let (mut server, mut hello) = (roster(Loaded::default()), old_hello());
+    let name = QualifiedName { owner: "ci".parse().unwrap(), name: "site".parse().unwrap() };
+    hello.info.deployments.push(name.key());
+    connect(&mut server, hello).unwrap_err();
+
+    let parts = [ServicePart { name, release: None, is_visible: true }];
+    let status = server.service_status("shop", &parts, ServiceDetail::Machines);
+    assert_eq!(status.verdict.state, VerdictState::Offline);
+    assert!(status.machines[0].detail.as_ref().unwrap().ends_with("upgrade it"));
+
+    server.set_hold(PEER, Hold { mark: HoldMark { at_ms: 1, is_held: true }, ..Hold::default() });
+    assert!(!server.list()[0].hold.as_ref().unwrap().confirmed);
+}
+
+#[test]
+fn hosts_agree_that_a_machine_is_legacy_until_it_is_upgraded() {
+    let [mut first, mut second] = [(); 2].map(|()| roster(Loaded::default()));
+    first.set_enrolled(vec![EnrolledPeer { machine: PEER, name: "web".to_owned(), ephemeral: false }]);
+    let mut shared = first.merge(&SharedRoster::new());
+    second.merge(&shared);
+    let listed = |host: &mut Roster| host.list().pop().map(|machine| (machine.legacy, machine.version)).unwrap();
+
+    connect(&mut first, old_hello()).unwrap_err();
+    shared.extend(first.merge(&shared));
+    for host in [&mut second, &mut first] {
+        assert!(host.merge(&shared).is_empty());
+        assert_eq!(listed(host), (true, Some("0.6.0".to_owned())));
+    }
+
+    let mut upgraded = old_hello();
+    upgraded.info.version = "0.8.0".to_owned();
+    connect(&mut second, upgraded).unwrap();
+    shared.extend(second.merge(&shared));
+    assert!(first.merge(&shared).is_empty());
+    assert_eq!(listed(&mut first), (false, Some("0.8.0".to_owned())));
 }
 
 #[test]
