@@ -1,5 +1,5 @@
-//! A peer's zone and a summary of the names that it downloads, as a tag in the version of its census record. Older peers
-//! replicate the tag unchanged. It only decides whom a peer dials first, and grants nothing.
+//! A peer's zone and a summary of the names that it downloads, as a tag in the version of its census record.
+//! It only decides whom a peer dials first, and grants nothing.
 
 use crate::wire::labels::Labels;
 use crate::wire::status::{NameKey, SERVER_SUFFIX};

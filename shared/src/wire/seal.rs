@@ -1,6 +1,6 @@
 //! The control record that stands for a version of a confidential name in the broker and the overlay.
 //!
-//! The record is a [`FileUpdate`] without owner or content, on which older peers take no action. Its `name` is a
+//! The record is a [`FileUpdate`] without owner or content. Its `name` is a
 //! [`Seal`], which has a salted digest instead of the content's hashes. Readers get those, as an [`Opening`], from
 //! another reader or a server. A deletion keeps its owner and has a seal as its name too, so that the overlay remembers
 //! the readers.
@@ -14,7 +14,7 @@ use crate::wire::labels::Labels;
 use crate::wire::queue::{ChangeKind, FileEvent};
 use crate::wire::update::{FileUpdate, MAX_NAME_BYTES};
 
-/// No other name begins with a slash. A peer treats a record with another number like an older peer does.
+/// No other name begins with a slash. A peer takes no action on a record with another number.
 const PREFIX: &str = "/sealed/1 ";
 
 pub type Salt = [u8; 32];

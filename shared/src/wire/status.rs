@@ -16,8 +16,8 @@ use crate::wire::update::FileUpdate;
 
 /// The first byte of a status connection.
 pub const FIRST_BYTE: u8 = b'S';
-/// Appended to the software version in the census record of a server's origin peer. Release 0.1.0 relays and reconciles
-/// the version unchanged, which it would not do for a new field.
+/// Appended to the software version in the census record of a server's origin peer. Peers relay and reconcile the
+/// version unchanged, which they would not do for a field that they do not know.
 pub const SERVER_SUFFIX: &str = "+server";
 /// Mean interval between an idle machine's heartbeats.
 pub const HEARTBEAT: Duration = Duration::from_secs(3);

@@ -45,10 +45,10 @@ fn machine(name: &str, id: &str) -> Value {
         "ephemeral": false, "stores_content": true, "files_failed": 0, "neighbours": [], "conditions": []})
 }
 
-/// A rollout to one legacy machine.
+/// A rollout to one machine.
 fn rollout(complete: bool) -> Value {
     let counts =
-        RolloutCounts { expected: 1, done: complete.into(), legacy: (!complete).into(), ..RolloutCounts::default() };
+        RolloutCounts { expected: 1, done: complete.into(), pending: (!complete).into(), ..RolloutCounts::default() };
     json!({"id": "f", "filename": "a\u{1b}[2J", "owner_id": "alice", "version": 8, "size_bytes": 1, "expected": 1,
         "done": counts.done, "complete": complete, "superseded": false, "counts": counts, "machines": []})
 }
