@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use libfuzzer_sys::fuzz_target;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shared::wire::enrolment::{Answer, Backup, Invitation, Request, read, write};
+use shared::wire::enrolment::{Backup, EnrolmentResponse, Invitation, Request, read, write};
 use shared::wire::receipts::Receipt;
 use shared::wire::revocations::RevocationList;
 
@@ -15,7 +15,7 @@ fuzz_target!(|data: &[u8]| {
     let Some((kind, bytes)) = data.split_first() else { return };
     match kind {
         0 => check::<Request>(bytes),
-        1 => check::<Answer>(bytes),
+        1 => check::<EnrolmentResponse>(bytes),
         2 => check::<Invitation>(bytes),
         3 => check::<Backup>(bytes),
         4 => check::<RevocationList>(bytes),
