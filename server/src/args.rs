@@ -86,7 +86,7 @@ pub(crate) const URL_FLAG: &str = "url_flag";
 pub struct Cli {
     /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
     /// options before the first table. Flags override environment variables, which override the file. Empty variables
-    /// are ignored. Without this option and `--data-dir`, administrative commands read /etc/grapevine/grapevine.toml if
+    /// are ignored, unless they restrict a push, a token or a user. Without this option and `--data-dir`, administrative commands read /etc/grapevine/grapevine.toml if
     /// it exists.
     #[arg(long, global = true, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CONFIG", help_heading = GLOBAL_OPTIONS, display_order = 1000)]
     pub config: Option<PathBuf>,
@@ -118,7 +118,7 @@ pub enum Command {
         - 4: a newer version superseded the incomplete one\n\n\
         Examples:\n  \
         grapevine push app.conf --user alice\n  \
-        grapevine push ./nginx --name web/nginx --exclude .git --wait 2m\n  \
+        grapevine push ./nginx --name web/nginx --exclude '*.log' --wait 2m\n  \
         grapevine push ./nginx --name web/nginx --dry-run\n  \
         grapevine push - --name reports/daily --wait --min 95% --json")]
     Push(Push),
@@ -313,6 +313,9 @@ pub struct ClientFlags {
     /// `HTTPS_PROXY`, unless `NO_PROXY` lists it.
     #[arg(long, value_name = "URL", env = "GRAPEVINE_PROXY", help_heading = CONNECTION, hide_env_values = true)]
     pub proxy: Option<Proxy>,
+    /// Send the token to another machine without TLS. Meant for a VPN.
+    #[arg(long, env = "GRAPEVINE_ALLOW_PLAIN_HTTP", help_heading = CONNECTION)]
+    pub allow_plain_http: bool,
 }
 
 /// The server to connect to, and the user to act as.
@@ -422,9 +425,9 @@ pub struct OverlayFlags {
     /// Cluster name. Peers with a different name are rejected. A cluster member uses its cluster's name automatically.
     #[arg(long, default_value_t, value_name = "NAME", env = "GRAPEVINE_CLUSTER")]
     pub cluster: ClusterName,
-    /// Allow listening on a non-loopback address without authentication. Anyone who can reach such a port can read data
-    /// and, on API and peer ports, change or delete it. Not needed for the API once it has users or `--user-header`,
-    /// nor for the peer ports of a cluster member. Never disables configured authentication.
+    /// Let anyone use the ports that have no authentication: an API without accounts, peer ports without a cluster, and a
+    /// peer's dashboard. They can read all files and, on API and peer ports, change or delete them. Never disables
+    /// configured authentication.
     #[arg(long, env = "GRAPEVINE_ALLOW_UNAUTHENTICATED")]
     pub allow_unauthenticated: bool,
     /// Reject peers and bridges that use the legacy JSON-lines protocol, which supports neither cluster names nor

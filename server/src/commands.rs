@@ -19,6 +19,7 @@ use grapevine_deploy::export::{self, ExportConfig, Exporter};
 use grapevine_deploy::hook::Hook;
 use grapevine_lab::concurrency;
 use grapevine_lab::simulate::{self, SimulateError, SimulateOptions};
+use grapevine_net::dial::HostPort;
 use grapevine_net::pki::ClusterError;
 use grapevine_net::tls::{Trust, TrustError};
 use grapevine_p2p::host::HostStore;
@@ -54,6 +55,7 @@ use crate::config::ConfigError;
 use crate::fsck::{self, FsckError};
 use crate::output::Output;
 
+mod access;
 mod accounts;
 mod backup;
 mod bridge;
@@ -89,9 +91,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum BadInput {
     /// A non-loopback listen address has neither authentication nor `--allow-unauthenticated`.
     #[error(
-        "refusing to listen on non-loopback address {0} without authentication. Protect peer ports with \
-         {init} or `join` and the API with {add}, or pass --allow-unauthenticated to leave them open",
-        init = Hint::local("cluster init"), add = Hint::local("user add NAME --role admin")
+        "refusing to listen on non-loopback address {0} without authentication. Protect peer ports with {init} or \
+         `join`, or pass --allow-unauthenticated to let anyone in",
+        init = Hint::local("cluster init")
     )]
     Exposed(IpAddr),
     /// The process runs as root, and cannot act as the user (given by UID) who owns the directory or a symlink to it.
@@ -102,6 +104,16 @@ pub enum BadInput {
     Others(String, u32),
     #[error("a password in the server URL and a token both need the Authorization header; omit one")]
     PasswordAndToken,
+    #[error(
+        "refusing to send credentials to {0} without TLS; use an https:// URL, or pass --allow-plain-http if a VPN \
+         encrypts the traffic"
+    )]
+    PlainHttp(HostPort),
+    #[error(
+        "no server uses {0}, so nothing was changed; run this command in the server's working directory, or pass its \
+         --data-dir. For a new server, first start it or run `grapevine cluster init`"
+    )]
+    NoServer(PathBuf),
     #[error("base path {0} conflicts with the server route {1}; choose another --base-path")]
     BasePath(BasePath, String),
     #[error("failed to listen on {0}{hint}", hint = port_in_use_hint(.1))]

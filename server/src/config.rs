@@ -38,15 +38,18 @@ pub(crate) mod packaged;
 /// URL schemes in the `<SERVICE>_PORT` variables that Kubernetes injects into pods.
 const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 
-/// Flags that restrict a command, each with the consequence of leaving it out. An unset CI secret is an empty variable.
-const RESTRICTIONS: [(&str, &str, &str); 7] = [
-    ("token", "scope", "the token reaches every name that its user does"),
-    ("token", "read-only", "the token can write"),
-    ("token", "expires", "the token is valid until it is revoked"),
-    ("push", "exclude", "it excludes nothing"),
-    ("push", "exclude-from", "it excludes nothing"),
-    ("push", "if-version", "the push replaces any version"),
-    ("push", "dry-run", "the push is published"),
+/// Flags that restrict a command, each with the consequence of leaving it out. An unset CI secret is an empty variable,
+/// so these are refused if they are empty.
+const RESTRICTIONS: [(&str, &str, &str); 9] = [
+    ("token", "scope", "the token would reach every name that its user does"),
+    ("token", "read-only", "the token could write"),
+    ("token", "expires", "the token would never expire"),
+    ("user", "role", "the user could publish"),
+    ("push", "readers", "every machine could read a new artifact"),
+    ("push", "exclude", "it would exclude nothing"),
+    ("push", "exclude-from", "it would exclude nothing"),
+    ("push", "if-version", "the push would replace any version"),
+    ("push", "dry-run", "the push would be published"),
 ];
 
 /// A command that reads every top-level key and requires no argument.
@@ -63,6 +66,8 @@ pub struct Invocation {
     /// Whether the command prints JSON.
     pub is_json: bool,
     pub hints: hint::Context,
+    /// Whether the server uses PostgreSQL and S3. A peer beside it has the same file and environment.
+    pub has_shared_storage: bool,
 }
 
 /// An error loading the configuration. Every variant except [`ConfigError::Help`] displays as one line.
@@ -154,6 +159,7 @@ fn parse(
         service_links: BTreeMap::new(),
     };
     let mut definition = Cli::command();
+    let mut has_shared_storage = variable("GRAPEVINE_BLOB_URL").is_some_and(|url| !url.is_empty());
     // A lenient first pass finds the file and the command, while required flags may still be missing.
     if let Ok(lenient) = layers.with_environment(definition.clone()).ignore_errors(true).try_get_matches_from(args) {
         let named = innermost(&lenient).try_get_one::<PathBuf>("config").ok().flatten().map(PathBuf::as_path);
@@ -165,6 +171,7 @@ fn parse(
         if let Some(path) = named.or(default) {
             let file = ConfigFile::read(path, &definition)?;
             definition = layers.with_file(definition, &file, "", &lenient)?;
+            has_shared_storage |= file.has_shared_storage();
             layers.lines = file.lines;
         }
     }
@@ -196,14 +203,26 @@ fn parse(
     let mut cli =
         Cli::from_arg_matches(&matches).map_err(|error| ConfigError::Flags(layers.format_error(error, &command)))?;
     complete(&mut cli, &matches, &layers)?;
-    let restrictions = RESTRICTIONS.iter().filter(|(command, ..)| matches.subcommand_name() == Some(command));
-    let empty = restrictions.filter_map(|(_, flag, consequence)| {
-        Some(format!("{} is empty, so {consequence}", layers.empty_source(&matches, flag)?))
-    });
-    let warnings = empty.chain(cli.command.warnings()).chain(shared_path_warnings(&matches)).collect();
+    refuse_empty_restrictions(&matches, &layers)?;
+    let warnings = cli.command.warnings().into_iter().chain(shared_path_warnings(&matches)).collect();
     let is_json = matches!(innermost(&matches).try_get_one("json"), Ok(Some(true)));
     let hints = hints::context(&matches, &layers);
-    Ok(Ok(Invocation { cli, notes: layers.notes(&definition, &matches), warnings, is_json, hints }))
+    has_shared_storage |= matches!(&cli.command, args::Command::Serve(serve) if serve.storage.urls.blob_url.is_some());
+    let notes = layers.notes(&definition, &matches);
+    Ok(Ok(Invocation { cli, notes, warnings, is_json, hints, has_shared_storage }))
+}
+
+fn refuse_empty_restrictions(matches: &ArgMatches, layers: &Layers<'_>) -> Result<(), ConfigError> {
+    for (command, flag, consequence) in RESTRICTIONS {
+        if matches.subcommand_name() == Some(command)
+            && let Some(source) = layers.empty_source(matches, flag)
+        {
+            return Err(ConfigError::Flags(format!(
+                "{source} is empty, so {consequence}; give it a value, or remove it"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Parses the arguments of a peer that keeps running, whose programs, users and groups may appear later.
@@ -239,7 +258,6 @@ fn complete(
         }
         args::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
         args::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
-        args::Command::Push(push) => push.empty_readers = layers.empty_source(matches, "readers"),
         args::Command::Config(Config::Check(check)) if check.label.is_empty() => {
             check.file = check.file.take().or(config.clone());
         }

@@ -7,6 +7,7 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::secret;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::wait::verdict::Verdict;
+use grapevine_deploy::hook::environment::withhold_storage_credentials;
 use server::commands::BadInput;
 use server::commands::once::OnceError;
 use server::config::{self, ConfigError, Invocation};
@@ -30,7 +31,7 @@ fn main() -> ExitCode {
             }
         }
     }
-    let Invocation { cli, notes, warnings, is_json, hints } = match config::load_at_start() {
+    let Invocation { cli, notes, warnings, is_json, hints, has_shared_storage } = match config::load_at_start() {
         Ok(invocation) => invocation,
         Err(ConfigError::Help(error)) => {
             // clap chooses stdout or stderr. Ignore write errors: the terminal may be closed.
@@ -40,6 +41,9 @@ fn main() -> ExitCode {
         Err(error) => return fail(&error.into(), BAD_INPUT, std::env::args_os().any(|arg| arg == "--json")),
     };
     hints.install();
+    if has_shared_storage {
+        withhold_storage_credentials();
+    }
     logging::start(cli.log_format, std::env::var_os("NO_COLOR").as_deref(), cli.command.log_output());
     for note in notes {
         info!("{note}");

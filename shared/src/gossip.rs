@@ -34,7 +34,7 @@
 //! `next_wake`. There are two drivers: the server's peer actor and the simulator in [`crate::sim`].
 
 mod address_scope;
-mod affiliation;
+pub mod affiliation;
 mod anti_entropy;
 pub mod broadcast_cache;
 pub mod catalogue;

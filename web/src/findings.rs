@@ -1,4 +1,4 @@
-//! Fetches the state of names and receivers, which the event stream leaves out, for the header and all views.
+//! Fetches the state of names and the conditions that the event stream leaves out, for the header and all views.
 
 use std::pin::Pin;
 
@@ -8,7 +8,7 @@ use dashboard::problems::{self, Reporter};
 use dashboard::small_map::SmallMap;
 use gloo_timers::future::TimeoutFuture;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::readiness::ReceiverCondition;
+use grapevine_control::wire::readiness::UnstreamedCondition;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, PeerId};
@@ -21,8 +21,8 @@ use crate::refetch::{Fetched, refetch, refetch_on_events};
 use crate::rest;
 use crate::session::Session;
 
-/// Lengthens each request for the receivers, so that a busy fleet does not make them frequent.
-const RECEIVER_PAUSE_MS: u32 = 1000;
+/// Lengthens each request for the conditions, so that a busy fleet does not make them frequent.
+const CONDITION_PAUSE_MS: u32 = 1000;
 
 type Pending<T, E> = Pin<Box<dyn Future<Output = Result<T, E>>>>;
 type Loader = fn() -> Pending<Requests, SplitLoaderError>;
@@ -51,7 +51,7 @@ pub(crate) struct Findings {
     pub(crate) deliveries: Fetched<Vec<DeliveryOut>>,
     /// Empty while no machine reports a condition.
     machines: RwSignal<Vec<Reporter>>,
-    pub(crate) receivers: RwSignal<Option<ReceiverCondition>>,
+    unstreamed: RwSignal<Vec<UnstreamedCondition>>,
     /// What the map shows of the name that is chosen in the Live view.
     pub(crate) overlay: RwSignal<Overlay>,
     /// The live releases of each machine, for the peer list.
@@ -65,7 +65,7 @@ impl Findings {
             releases: Fetched::new(),
             deliveries: Fetched::new(),
             machines: RwSignal::default(),
-            receivers: RwSignal::default(),
+            unstreamed: RwSignal::default(),
             overlay: RwSignal::default(),
             running: RwSignal::default(),
         };
@@ -100,13 +100,13 @@ impl Findings {
         refetch(
             session,
             move || is_ready().then_some(()),
-            // A receiver fails without an event.
+            // These conditions change without an event.
             || true,
             move |()| async move {
-                if let Ok(receivers) = rest::fleet::failing_receivers().await {
-                    findings.receivers.set(receivers);
+                if let Ok(conditions) = rest::fleet::unstreamed_conditions().await {
+                    findings.unstreamed.set(conditions);
                 }
-                TimeoutFuture::new(RECEIVER_PAUSE_MS).await;
+                TimeoutFuture::new(CONDITION_PAUSE_MS).await;
             },
         );
         effect(move || {
@@ -152,11 +152,10 @@ impl Findings {
     /// Reactive.
     pub(crate) fn read<T>(self, read: impl FnOnce(problems::Fetched<'_>) -> T) -> T {
         let machines = &self.machines.read();
-        let receivers = self.receivers.read();
-        let receivers = receivers.as_ref();
+        let unstreamed = &self.unstreamed.read();
         self.releases.or_default(|releases| {
             self.deliveries
-                .or_default(|deliveries| read(problems::Fetched { releases, deliveries, machines, receivers }))
+                .or_default(|deliveries| read(problems::Fetched { releases, deliveries, machines, unstreamed }))
         })
     }
 }

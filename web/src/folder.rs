@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use dashboard::api::RestError;
 use dashboard::archive::Remarks;
+use grapevine_control::secrets::{Reason, Secret, has_secret_name};
 use js_sys::Reflect;
 use shared::wire::names::EntryOut;
 use wasm_bindgen::JsValue;
@@ -56,9 +57,15 @@ impl Folder {
     }
 }
 
-pub(crate) async fn has_private_key(file: File) -> Result<bool, RestError> {
+/// Returns the secret that a single file is, if any. `name` is the one under which it is published.
+pub(crate) async fn secret(file: &File, name: &str) -> Result<Option<Secret>, RestError> {
     let Ok(reader) = reader().await else { return Err(RestError::Browser(NOT_LOADED.to_owned())) };
-    Ok((reader.has_key)(file).await)
+    let path = file.name();
+    Ok(if (reader.has_key)(file.clone()).await {
+        Some(Secret { path, reason: Reason::PrivateKey })
+    } else {
+        (has_secret_name(&path) || has_secret_name(name)).then_some(Secret { path, reason: Reason::Name })
+    })
 }
 
 /// Returns the components of a picked file's path, beginning with the folder's name.

@@ -126,6 +126,19 @@ impl Endpoint {
         self.token.as_ref().map(|Token(value)| value).or(self.credentials.as_ref()).cloned()
     }
 
+    /// Returns the server or proxy on another machine to which the token or password would travel in clear, if any.
+    pub fn exposes_credentials_to(&self) -> Option<&HostPort> {
+        if self.encrypted || self.authorization().is_none() {
+            return None;
+        }
+        let is_local = |place: &HostPort| {
+            let ip = place.addr().map(|address| address.ip().to_canonical());
+            ip.map_or_else(|| place.is_localhost(), |ip| ip.is_loopback() || ip.is_unspecified())
+        };
+        let proxy = self.proxy.as_ref().map(|Proxy(address)| &address.place);
+        [&self.place].into_iter().chain(proxy).find(|place| !is_local(place))
+    }
+
     pub fn has_password(&self) -> bool {
         self.credentials.is_some()
     }
@@ -146,6 +159,26 @@ impl Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn credentials_are_exposed_on_any_plain_hop_to_another_machine() {
+        for (url, proxy, has_token, expected) in [
+            ("http://h:8000", None, true, Some("h:8000")),
+            ("ws://me:password@10.0.0.1", None, false, Some("10.0.0.1:80")),
+            ("http://localhost", Some("http://p:3128"), true, Some("p:3128")),
+            ("http://h:8000", Some("http://127.0.0.1:3128"), true, Some("h:8000")),
+            ("http://h:8000", None, false, None),
+            ("https://h", Some("http://p:3128"), true, None),
+            ("http://LOCALHOST", None, true, None),
+            ("http://127.0.0.2", None, true, None),
+            ("http://0.0.0.0", None, true, None),
+            ("http://[::1]", None, true, None),
+        ] {
+            let token = has_token.then(|| "gvt_a_b".parse().unwrap());
+            let endpoint = url.parse::<Endpoint>().unwrap().with(token, proxy.map(|it| it.parse().unwrap()));
+            assert_eq!(endpoint.exposes_credentials_to().map(ToString::to_string).as_deref(), expected, "{url}");
+        }
+    }
 
     #[test]
     fn parses_base_dashboard_and_websocket_urls() {

@@ -28,6 +28,7 @@ pub mod pull;
 pub mod push;
 pub mod releases;
 pub mod rollback;
+mod screening;
 mod secrets;
 
 /// Carries out those commands for one user.

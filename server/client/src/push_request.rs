@@ -25,6 +25,8 @@ pub struct PushRequest {
     pub if_version: Option<u64>,
     /// The labels that a machine needs to get the name. By default, the name keeps its readers.
     pub readers: Option<Labels>,
-    /// The variable or key that should have given the readers, but is empty.
-    pub empty_readers: Option<String>,
+    /// Whether what looks like a secret may reach every machine.
+    pub is_public: bool,
+    /// Whether symlinks that lead out of the directory are published as they are.
+    pub keeps_links: bool,
 }

@@ -27,6 +27,9 @@ pub enum User {
     /// Remove a user and revoke their tokens. Their files are kept.
     #[command(after_help = "Examples:\n  grapevine user remove bob")]
     Remove(RemoveUser),
+    /// Remove all users and tokens from a stopped server, which switches authentication off. Their files are kept.
+    #[command(after_help = "Examples:\n  grapevine user remove-all")]
+    RemoveAll(DataDirFlag),
     /// List users and their roles.
     #[command(after_help = "Examples:\n  grapevine user list")]
     List(DataDirFlag),
@@ -53,7 +56,7 @@ impl User {
             Self::Add(flags) => &flags.directory,
             Self::Change(flags) => &flags.directory,
             Self::Remove(flags) => &flags.directory,
-            Self::List(directory) => directory,
+            Self::RemoveAll(directory) | Self::List(directory) => directory,
         };
         &directory.data_dir
     }
@@ -80,6 +83,9 @@ pub struct AddUser {
     /// (health checks only).
     #[arg(long, default_value_t = UserRole::User, value_parser = one_of(UserRole::ALL), env = "GRAPEVINE_USER_ROLE")]
     pub role: UserRole,
+    /// Accept the name of a removed user, whose files, shares and deployments the new one gets.
+    #[arg(long, env = "GRAPEVINE_USER_REUSE_NAME")]
+    pub reuse_name: bool,
     #[command(flatten)]
     pub directory: DataDirFlag,
 }

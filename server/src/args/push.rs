@@ -42,9 +42,6 @@ pub struct Push {
     /// pushes inherit them. Needs a cluster that requires signatures, and an artifact that was never public.
     #[arg(long, value_name = "LABELS", env = "GRAPEVINE_PUSH_READERS")]
     pub readers: Vec<Labels>,
-    /// The variable or key that should have given the readers, but is empty.
-    #[arg(skip)]
-    pub empty_readers: Option<String>,
     /// Omit a directory's entries that match a glob pattern (repeatable). A pattern without a slash matches names at
     /// any depth, one with a slash matches from the root, and a trailing slash matches only directories.
     /// Braces, comma-separated lists and paths as the shell completes them work too.
@@ -56,12 +53,22 @@ pub struct Push {
     /// Publish the target of each symlink in a directory instead of the link. Fails on dangling links and cycles.
     #[arg(long, env = "GRAPEVINE_FOLLOW_LINKS", help_heading = SOURCE)]
     pub follow_links: bool,
+    /// Publish new symlinks that lead out of the directory, because the machines have their targets.
+    #[arg(long, env = "GRAPEVINE_KEEP_LINKS", help_heading = SOURCE)]
+    pub keep_links: bool,
+    /// Publish `.git` too, which is otherwise left out at any depth.
+    #[arg(long, env = "GRAPEVINE_KEEP_GIT", help_heading = SOURCE)]
+    pub keep_git: bool,
     /// Read every file, including those that have not changed since the last push according to their timestamps.
     #[arg(long, env = "GRAPEVINE_RESCAN", help_heading = SOURCE)]
     pub rescan: bool,
     /// Publish only if N is the latest version and no rollout of other content is open. 0 requires a new artifact.
     #[arg(long, value_name = "N", value_parser = expected_version, env = "GRAPEVINE_IF_VERSION", help_heading = SAFEGUARDS)]
     pub if_version: Option<u64>,
+    /// Let every machine have what looks like a secret, such as `.env` or a private key. An artifact that has readers
+    /// keeps them.
+    #[arg(long, env = "GRAPEVINE_PUSH_PUBLIC", help_heading = SAFEGUARDS)]
+    pub public: bool,
     /// Publish the file or directory even if it is empty.
     #[arg(long, env = "GRAPEVINE_ALLOW_EMPTY", help_heading = SAFEGUARDS)]
     pub allow_empty: bool,
@@ -82,8 +89,12 @@ impl Push {
         let paths = self.with.iter().map(|(_, path)| path).chain([&self.path]);
         if self.with.len() >= MAX_MEMBERS {
             Some(format!("a set has at most {MAX_MEMBERS} names"))
-        } else if !self.with.is_empty() && self.readers.iter().any(|labels| !labels.is_empty()) {
+        } else if !self.with.is_empty() && !self.readers.is_empty() {
             Some("--readers cannot be combined with --with, because each name of a set keeps its readers".to_owned())
+        } else if self.public && !self.readers.is_empty() {
+            Some("--public cannot be combined with --readers".to_owned())
+        } else if self.keep_links && self.follow_links {
+            Some("--keep-links cannot be combined with --follow-links".to_owned())
         } else if paths.filter(|path| path.as_os_str() == STDIO).count() > 1 {
             Some("only one name of a set can come from standard input".to_owned())
         } else {

@@ -31,10 +31,11 @@ const MAX_RESERVE_BYTES: u64 = 1 << 50;
 #[derive(Debug, Clone, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub struct Serve {
-    /// IP address for the API and dashboard. Local peers also listen on it unless `--peer-host` is set.
+    /// IP address for the API and dashboard. Clients on other machines are served once there are accounts and TLS.
     #[arg(long, default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST), env = "GRAPEVINE_HOST", help_heading = "Network")]
     pub host: IpAddr,
-    /// IP address for the local peers. Defaults to `--host`.
+    /// IP address for the local peers. Defaults to `--host` in a cluster or with `--allow-unauthenticated`, and
+    /// otherwise to loopback.
     #[arg(long, value_name = "HOST", env = "GRAPEVINE_PEER_HOST", help_heading = "Local peers")]
     pub peer_host: Option<IpAddr>,
     /// Port for the API and dashboard; 0 picks a free port.
@@ -149,6 +150,9 @@ pub struct Serve {
     /// data directory, e.g. with `curl --cacert`.
     #[arg(long, env = "GRAPEVINE_TLS_SELF_SIGNED", help_heading = "HTTPS")]
     pub tls_self_signed: bool,
+    /// Serve clients on other machines without TLS, although their tokens then travel in clear. Meant for a VPN.
+    #[arg(long, env = "GRAPEVINE_ALLOW_PLAIN_HTTP", help_heading = "HTTPS")]
+    pub allow_plain_http: bool,
     /// Reverse proxies whose forwarding headers are trusted, as comma-separated addresses or networks, e.g. 10.0.0.7 or
     /// 10.0.0.0/8.
     #[arg(long, value_name = "NET", value_delimiter = ',', value_parser = net,

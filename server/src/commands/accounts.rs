@@ -1,47 +1,51 @@
 //! `grapevine user` and `grapevine token`: manage API accounts.
 
-use std::io::Write as _;
+use std::fs;
+use std::io::{ErrorKind, Write as _};
 use std::path::{Path, absolute};
 
 use grapevine_base::clock;
 use grapevine_base::hint::quote;
-use grapevine_base::identity::IDENTITY_FILE;
+use grapevine_net::pki;
 use grapevine_storage::accounts::scope::Scope;
 use grapevine_storage::accounts::{
-    AccountRegistry, AccountsError, add_user, change_role, create_token, remove_user, revoke_token, token_id,
+    self, AccountRegistry, AccountsError, add_user, change_role, create_token, remove_user, revoke_token, token_id,
 };
+use grapevine_storage::installation::link;
 use grapevine_storage::store::startup::CATALOGUE_FILE;
 use shared::format::printable;
+use shared::wire::enrolment::Role;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::args::accounts::{Token, User};
+use crate::args::cluster::DATA_DIR;
+use crate::commands::data_dir::lock;
 use crate::commands::{BadInput, shared_storage};
 use crate::config::packaged;
 use crate::output::Output;
 
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
-    let (mut out, (_runtime, at)) = (Output::default(), open(command.data_dir())?);
+    let dir = command.data_dir().to_owned();
+    // Only the default path depends on nothing but the working directory.
+    let may_create = matches!(command, User::Add(_)) && dir != Path::new(DATA_DIR);
+    let (_runtime, at) = open(&dir, may_create)?;
+    let mut out = Output::default();
     match command {
         User::Add(flags) => {
-            let dir = &flags.directory.data_dir;
-            let is_first = add_user(&at, &flags.name, flags.role).map_err(classify)?;
-            if ![CATALOGUE_FILE, IDENTITY_FILE].iter().any(|file| dir.join(file).exists())
-                && !packaged::is_service_dir(dir)
-            {
-                writeln!(
-                    out,
-                    "No server has run in {} yet. Check that --data-dir is correct.",
-                    absolute(dir)?.display()
-                )?;
-            }
+            let is_first = add_user(&at, &flags.name, flags.role, flags.reuse_name).map_err(classify)?;
             writeln!(out, "Added user {} with role {}.", flags.name, flags.role)?;
             writeln!(
                 out,
                 "Create a token: {}",
-                packaged::command_line(&format!("token create {}", quote(flags.name.as_str())), dir)
+                packaged::command_line(&format!("token create {}", quote(flags.name.as_str())), &dir)
             )?;
             if is_first {
-                writeln!(out, "This is the first user, so the server's API now requires authentication.")?;
+                let dir = absolute(&dir)?;
+                writeln!(
+                    out,
+                    "This is the first user, so a server with the data directory {} requires tokens.",
+                    dir.display()
+                )?;
             }
         }
         User::Change(flags) => {
@@ -51,6 +55,11 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
         User::Remove(flags) => {
             remove_user(&at, &flags.name).map_err(classify)?;
             writeln!(out, "Removed user {}.", flags.name)?;
+        }
+        User::RemoveAll(_) => {
+            let _lock = lock(&dir)?;
+            at.remove_all().map_err(classify)?;
+            writeln!(out, "Removed all users and tokens. The API now trusts X-User-Id from its own machine.")?;
         }
         User::List(_) => {
             for (user, role) in &at.now().map_err(classify)?.unwrap_or_default().users {
@@ -62,7 +71,8 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
 }
 
 pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
-    let (mut out, (_runtime, at)) = (Output::default(), open(command.data_dir())?);
+    let (_runtime, at) = open(command.data_dir(), false)?;
+    let mut out = Output::default();
     match command {
         Token::Create(flags) => {
             let token =
@@ -89,10 +99,31 @@ pub(super) fn run_token(command: Token) -> anyhow::Result<()> {
 }
 
 /// Opens the accounts, with the runtime that a shared database's connection needs.
-fn open(data_dir: &Path) -> anyhow::Result<(Runtime, AccountRegistry)> {
+fn open(data_dir: &Path, may_create: bool) -> anyhow::Result<(Runtime, AccountRegistry)> {
+    let is_usable = match fs::read_dir(data_dir) {
+        // An operator has prepared an empty directory or volume.
+        Ok(mut entries) => {
+            entries.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found")) || is_servers(data_dir)
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            may_create || shared_storage::database_variable().is_some()
+        }
+        Err(error) => return Err(BadInput::Unreadable(data_dir.to_owned(), error).into()),
+    };
+    if !is_usable {
+        return Err(BadInput::NoServer(absolute(data_dir)?).into());
+    }
+
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let accounts = runtime.block_on(shared_storage::accounts(data_dir))?;
     Ok((runtime, accounts))
+}
+
+/// Returns whether a server has run in `dir`, or an earlier command has prepared it for one.
+fn is_servers(dir: &Path) -> bool {
+    let files = [CATALOGUE_FILE, link::FILE, accounts::FILE, accounts::LOCK, accounts::MARKER];
+    files.iter().any(|file| dir.join(file).exists())
+        || pki::admission(dir).is_ok_and(|member| member.is_some_and(|member| member.role == Role::Api))
 }
 
 fn classify(error: AccountsError) -> anyhow::Error {

@@ -23,7 +23,13 @@ pub(super) fn client(ServerFlags { url, user, client }: ServerFlags) -> anyhow::
         return Err(BadInput::PasswordAndToken.into());
     }
     let trust = load_trust_roots(url.encrypted, &client.authorities)?;
-    Ok(Client::new(&url.with(client.token, client.proxy), trust.as_ref(), user.as_ref())?)
+    let endpoint = url.with(client.token, client.proxy);
+    if !client.allow_plain_http
+        && let Some(receiver) = endpoint.exposes_credentials_to()
+    {
+        return Err(BadInput::PlainHttp(receiver.clone()).into());
+    }
+    Ok(Client::new(&endpoint, trust.as_ref(), user.as_ref())?)
 }
 
 /// Completes on SIGINT or SIGTERM, which kill the process as usual until this is first polled.

@@ -1,4 +1,4 @@
-//! Data directory locking and ownership checks.
+//! Data directory locking, ownership checks and permissions.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
@@ -8,8 +8,31 @@ use anyhow::Context as _;
 use grapevine_base::{private_file, run_as};
 use grapevine_storage::store::LOCK_FILE;
 use rustix::process::{Gid, Uid, geteuid};
+use tracing::warn;
 
 use crate::commands::BadInput;
+
+/// How the names of the entries begin that hold metadata, content or keys. Each also covers journals and quarantined
+/// copies. The directory itself stays as it is, because it may have an export or other programs' files.
+const PRIVATE_ENTRIES: [&str; 17] = [
+    "grapevine.db",
+    "fleet.sqlite",
+    "peer.sqlite",
+    "export.sqlite",
+    "contents",
+    "cache",
+    "peers",
+    "openings",
+    "cluster",
+    "identity.key",
+    "tls.key",
+    "tls-ca.key",
+    "users.json",
+    "sessions.json",
+    "database.json",
+    "deployments.json",
+    "audit.log",
+];
 
 /// Makes root act as the user who owns a data directory. That user's server could not use files written by root, and
 /// their symlinks could redirect root's writes.
@@ -39,6 +62,22 @@ pub(super) fn act_as_owner(dir: &Path) -> Result<(), BadInput> {
     let groups: Vec<_> = groups.iter().map(|group| Gid::from_raw(group.gid())).collect();
     let group = Gid::from_raw(user.map_or(gid, |user| user.primary_group_id()));
     run_as::assume(Uid::from_raw(uid), group, &groups).map_err(|_not_permitted| refusal(uid))
+}
+
+/// Takes away the access of other users, who have it in a directory from `mkdir`, a volume or a copy.
+pub(super) fn close_to_others(dir: &Path) {
+    let is_private = |name: &str| {
+        let mut endings = PRIVATE_ENTRIES.iter().filter_map(|start| name.strip_prefix(start));
+        endings.any(|ending| ending.is_empty() || ending.starts_with(['.', '-']))
+    };
+    // The lock reports a directory that is unusable.
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_name().to_str().is_some_and(is_private)
+            && let Err(error) = private_file::close(&entry.path())
+        {
+            warn!("failed to close {} to other users: {error}", entry.path().display());
+        }
+    }
 }
 
 /// Creates the data directory if needed and locks it, since concurrent processes would corrupt it.

@@ -45,13 +45,15 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
             excludes: flags.exclude,
             exclude_from: flags.exclude_from,
             follow_links: flags.follow_links,
+            keeps_git: flags.keep_git,
         },
         is_immediate: flags.now,
         is_rescan: flags.rescan,
         message: flags.message,
         if_version: flags.if_version,
         readers,
-        empty_readers: flags.empty_readers,
+        is_public: flags.public,
+        keeps_links: flags.keep_links,
     };
 
     let mut others = Vec::new();

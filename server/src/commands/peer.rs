@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use grapevine_api::limits::Limits;
+use grapevine_api::middleware::exposure::Allowances;
 use grapevine_api::monitor::{Components, Host};
 use grapevine_api::peer_ui::{self, PeerUi};
 use grapevine_api::{HttpConfig, listener};
@@ -36,7 +37,7 @@ use tracing::info;
 
 use crate::args::peer::Peer;
 use crate::assets::DASHBOARD;
-use crate::commands::data_dir::lock;
+use crate::commands::data_dir::{close_to_others, lock};
 use crate::commands::deployments::{self, Reloads};
 use crate::commands::once::{self, Once, OnceError};
 use crate::commands::{
@@ -54,6 +55,7 @@ pub(super) async fn run(
     let reloads = Reloads::listen(config_file)?;
     let data_dir = flags.data_dir.as_deref();
     refuse_catalogue(&flags)?;
+    data_dir.into_iter().for_each(close_to_others);
     let host = Host { data_dir: flags.data_dir.clone(), export_dir: flags.contents.export.clone(), https: None };
     let monitor = service::start_monitor("peer", &flags.ops, host, &tasks).await?;
     // Only the operations listener reads this hub, for the membership's conditions.
@@ -95,10 +97,12 @@ pub(super) async fn run(
     let totals = Arc::<PeerTotals>::default();
     let mut observers = observers(hub.as_ref().map(|_| totals.clone()), exporter.clone(), deployer.clone());
     if let Some(address) = flags.ui_listen {
-        observers = start_dashboard(listen(address).await?, contents, observers, &tasks)?;
+        observers = start_dashboard(listen(address).await?, &flags, contents, observers, &tasks)?;
     }
     let has_contacts = !config.contacts.is_empty();
     let peer = peer::spawn(listener, config, status, observers, &[], &tasks).await?;
+    // Again, for what a first start has created.
+    data_dir.into_iter().for_each(close_to_others);
     service::report_started();
     let report_readiness = async {
         let is_monitored = hub.is_some();
@@ -218,6 +222,7 @@ fn policy(flags: &Peer, deployer: Option<&Deployer>) -> TransferPolicy {
 /// Starts the peer's dashboard, offering downloads from `contents`. Returns `observers` plus the dashboard's own.
 fn start_dashboard(
     listener: TcpListener,
+    flags: &Peer,
     contents: Option<BlobStore>,
     observers: Observers,
     tasks: &Tasks,
@@ -225,7 +230,8 @@ fn start_dashboard(
     let address = listener.local_addr().context("failed to get the listen address")?;
     let (hub, known) = (Hub::of_a_peer(MAX_OVERVIEW_FILES), Arc::new(KnownFiles::default()));
     let state = PeerUi { hub: hub.clone(), known: Arc::clone(&known), contents, tasks: tasks.clone() };
-    let config = HttpConfig::new(0, address.ip(), Vec::new());
+    let allowances = Allowances { unauthenticated: flags.overlay.allow_unauthenticated, plain_http: false };
+    let config = HttpConfig::new(0, address.ip(), Vec::new()).allowing(allowances);
     let routes = peer_ui::router(state, config, DASHBOARD);
     listener::start(listener, routes, Limits::default(), None, tasks);
     info!("{}", Line::Ready(Some(("http", address))));

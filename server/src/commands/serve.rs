@@ -1,6 +1,6 @@
 //! `grapevine serve`: runs the store, event bus, local peers, broker, bridge, lab and API in one process.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -8,6 +8,7 @@ use grapevine_api::downloads::{INSTALLER, Offer};
 use grapevine_api::headers::forwarded::Proxies;
 use grapevine_api::headers::idempotency::InFlightKeys;
 use grapevine_api::limits::Limits;
+use grapevine_api::middleware::exposure::Allowances;
 use grapevine_api::monitor::Host;
 use grapevine_api::monitor::Monitor;
 use grapevine_api::notify::{Notifier, ReceiverUrl};
@@ -30,7 +31,7 @@ use grapevine_pipeline::broker::amqp::inspector::Depths;
 use grapevine_pipeline::broker::embedded::Embedded;
 use grapevine_pipeline::queue_monitor::{self, QueueMonitorConfig};
 use grapevine_pipeline::services::AnyBroker;
-use grapevine_storage::accounts::AccountRegistry;
+use grapevine_storage::accounts;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::{Store, StoreConfig};
 use grapevine_supervisor::supervisor::{LocalBlobConfig, Supervisor, SupervisorConfig};
@@ -47,11 +48,11 @@ use crate::args::limits::LimitFlags;
 use crate::args::serve::Serve;
 use crate::assets::DASHBOARD;
 use crate::backup::recovery::{self, Recovery};
-use crate::commands::data_dir::lock;
+use crate::commands::data_dir::{close_to_others, lock};
 use crate::commands::shared_storage::Checked;
 use crate::commands::{
-    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, amqp, check_exposure, demo, gossip_config, https, listen,
-    load_trust_roots, membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
+    BadInput, MAX_OVERVIEW_FILES, SHUTDOWN_TIMEOUT, access, amqp, demo, gossip_config, https, listen, load_trust_roots,
+    membership, service, shared_storage, start_exporter, start_scrub, transfer_policy,
 };
 use crate::config::fleet::preview::PREDICTOR;
 
@@ -68,12 +69,14 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let tasks = Tasks::default();
     let is_restored = recovery::check_marker(&flags.data_dir).map_err(BadInput::Backup)?;
+    close_to_others(&flags.data_dir);
     let cluster = membership::load(&flags.overlay.cluster, Some(&flags.data_dir), Role::Api).await?;
     membership::refuse_new_identity(flags.new_identity, &cluster)?;
     let storage = shared_storage::check(&flags.storage, &flags.data_dir, &cluster);
     let Some(storage) = unless_stopped(&mut signals, storage).await.transpose()? else { return Ok(()) };
     let requires_auth = requires_auth(&flags, storage.as_ref())?;
-    check_listeners(&flags, &cluster, requires_auth)?;
+    let (peer_host, cluster) = access::peer_ports(&flags, cluster, requires_auth)?;
+    check_base_path(&flags)?;
     let certificate = https::certificate(&flags, &tasks)?;
     let notifier = notifier(&flags)?;
     flags.allowed_host.extend(AllowedHost::own(flags.port));
@@ -91,9 +94,10 @@ pub(super) async fn run(
     shared_storage::record_cluster(&store, &cluster).await?;
     store.start_upkeep(&tasks);
     let accounts = shared_storage::follow_accounts(&flags.data_dir, &store, &tasks).await?;
+    access::follow(accounts.clone(), &cluster, monitor.clone(), &tasks);
     membership::spawn_maintenance(&cluster, Some(&flags.data_dir), Some(&hub), &tasks);
     let limits = limits(&flags, open_files, &hub);
-    let config = supervisor_config(&flags, cluster, &store, transfers);
+    let config = supervisor_config(&flags, peer_host, cluster, &store, transfers);
     let supervisor = start_supervisor(&flags, config, &store, (open_files, is_restored), &hub, &tasks).await?;
     let config = http_config(&flags, limits, certificate.is_some(), bound);
     let announcer = notifier.attach(&store, supervisor.fleet(), &config, bound, &monitor);
@@ -104,6 +108,8 @@ pub(super) async fn run(
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
+    // Again, for what a first start has created.
+    close_to_others(&flags.data_dir);
     catch_up(&flags, is_restored, &store, &supervisor, &hub, &tasks).await;
     let bridge_tasks = tasks.child();
     let parts = PipelineParts::new(&store, &hub, &supervisor, (&tasks, &bridge_tasks));
@@ -188,6 +194,10 @@ fn http_config(flags: &Serve, limits: Limits, uses_tls: bool, bound: SocketAddr)
         .behind(Proxies::new(flags.trusted_proxy.clone(), flags.user_header.clone()))
         .without_experiments(flags.no_experiments)
         .with_downloads(flags.downloads.clone())
+        .allowing(Allowances {
+            unauthenticated: flags.overlay.allow_unauthenticated,
+            plain_http: flags.allow_plain_http,
+        })
         .encrypting(uses_tls);
     if let Err(error) = Offer::save(&config, bound, &flags.data_dir) {
         warn!("failed to record --downloads for `cluster invite`: {error}");
@@ -198,16 +208,14 @@ fn http_config(flags: &Serve, limits: Limits, uses_tls: bool, bound: SocketAddr)
 /// Returns whether the API will require authentication.
 fn requires_auth(flags: &Serve, storage: Option<&Checked>) -> Result<bool, BadInput> {
     // A database without accounts takes over those in the data directory.
-    let has_accounts =
-        storage.is_some_and(|storage| storage.has_accounts) || AccountRegistry::at(&flags.data_dir).now()?.is_some();
+    let has_accounts = storage.is_some_and(|storage| storage.has_accounts)
+        || accounts::load(&flags.data_dir)?.is_some()
+        || accounts::is_marked(&flags.data_dir);
     Ok(has_accounts || flags.user_header.is_some())
 }
 
-/// Rejects unauthenticated listeners on public addresses, and a base path that shadows a route.
-fn check_listeners(flags: &Serve, cluster: &Cluster, requires_auth: bool) -> anyhow::Result<()> {
-    check_exposure(flags.host, flags.overlay.allow_unauthenticated || requires_auth)?;
-    let peer_host = flags.peer_host.unwrap_or(flags.host);
-    check_exposure(peer_host, flags.overlay.allow_unauthenticated || cluster.role().is_some())?;
+/// Rejects a base path that shadows a route.
+fn check_base_path(flags: &Serve) -> anyhow::Result<()> {
     if let Some(path) = grapevine_api::conflicting_route(&flags.base_path) {
         return Err(BadInput::BasePath(flags.base_path.clone(), path).into());
     }
@@ -369,7 +377,13 @@ async fn start_supervisor(
     Ok(supervisor)
 }
 
-fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Handle) -> SupervisorConfig {
+fn supervisor_config(
+    flags: &Serve,
+    host: IpAddr,
+    cluster: Cluster,
+    store: &Store,
+    runtime: Handle,
+) -> SupervisorConfig {
     let contents = LocalBlobConfig {
         store: store.clone(),
         own_copies: flags.own_copies,
@@ -377,7 +391,7 @@ fn supervisor_config(flags: &Serve, cluster: Cluster, store: &Store, runtime: Ha
         runtime,
     };
     SupervisorConfig {
-        host: flags.peer_host.unwrap_or(flags.host),
+        host,
         first_port: flags.peer_port,
         limit: flags.max_peers,
         data_dir: Some(flags.data_dir.join("peers")),
@@ -449,6 +463,7 @@ impl<'a> PipelineParts<'a> {
             None
         } else {
             let config = BridgeConfig::new(&cluster, self.alone_from.clone())?;
+            let config = BridgeConfig { catalogue: Some(self.store.clone()), ..config };
             let hub = Some(self.hub.clone());
             Some(broker.clone().start_bridge(self.supervisor.entries(), hub, config, self.bridge_tasks))
         };

@@ -95,10 +95,9 @@ pub(super) async fn follow_accounts(data_dir: &Path, store: &Store, tasks: &Task
 /// Opens the accounts of the server in `data_dir`, wherever it stores them. `GRAPEVINE_DATABASE_URL` overrides the URL
 /// of the last start, because the database may have moved since.
 pub(super) async fn accounts(data_dir: &Path) -> anyhow::Result<AccountRegistry> {
-    let variable = std::env::var("GRAPEVINE_DATABASE_URL").unwrap_or_default();
-    let configured = Some(unquote(&variable)).filter(|url| !url.is_empty());
+    let configured = database_variable();
     let link = link::read(data_dir).map_err(BadInput::from)?;
-    let Some(url) = configured.or(link.as_ref().map(|link| link.database_url.as_str())) else {
+    let Some(url) = configured.as_deref().or(link.as_ref().map(|link| link.database_url.as_str())) else {
         return Ok(AccountRegistry::at(data_dir));
     };
     let db = SharedDb::new(pool(url)?);
@@ -107,6 +106,11 @@ pub(super) async fn accounts(data_dir: &Path) -> anyhow::Result<AccountRegistry>
         Ok(false) => Ok(AccountRegistry::at(data_dir)),
         Err(error) => Err(classify(error, true)),
     }
+}
+
+pub(super) fn database_variable() -> Option<String> {
+    let variable = std::env::var("GRAPEVINE_DATABASE_URL").ok()?;
+    Some(unquote(&variable).to_owned()).filter(|url| !url.is_empty())
 }
 
 /// Treats a refusal as bad input. So is an outage, unless the settings have worked before.

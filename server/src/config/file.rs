@@ -63,6 +63,12 @@ impl<'a> ConfigFile<'a> {
         Ok(())
     }
 
+    pub(super) fn has_shared_storage(&self) -> bool {
+        self.tables
+            .get("serve")
+            .is_some_and(|table| table.contains_key("database-url") || table.contains_key("blob-url"))
+    }
+
     /// Returns the names of the tables that belong to a runnable command.
     pub(super) fn command_tables<'s>(&'s self, root: &'s Command) -> impl Iterator<Item = &'s str> {
         self.tables.keys().map(String::as_str).filter(move |table| {

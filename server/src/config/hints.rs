@@ -20,7 +20,11 @@ pub(super) fn context(matches: &ArgMatches, layers: &Layers<'_>) -> Context {
     let is_client = matches.ids().any(|id| id == "url");
 
     Context {
-        connection: if is_client { repeat(&["user", "url", "ca-file", "proxy", "token"]) } else { Vec::new() },
+        connection: if is_client {
+            repeat(&["user", "url", "ca-file", "proxy", "allow-plain-http", "token"])
+        } else {
+            Vec::new()
+        },
         directory: if needs_sudo { Vec::new() } else { repeat(&[DATA_DIR]) },
         inherited_user: if is_client { inherited_user(layers) } else { None },
         needs_sudo,
@@ -44,6 +48,7 @@ fn repeated_value(flag: &str, matches: &ArgMatches, layers: &Layers<'_>) -> Opti
 
     let without_query = |url: &str| url.split(['?', '#']).next().unwrap_or_default().to_owned();
     Some(match (flag, value.rsplit_once('@')) {
+        ("allow-plain-http", _) => matches.get_flag(&id).then(String::new)?,
         ("token", _) => "TOKEN".to_owned(),
         ("url" | "proxy", Some((start, host))) => {
             let scheme = start.split_once("://").map_or("http", |(scheme, _)| scheme);

@@ -27,8 +27,8 @@ use crate::support::browser::Browser;
 pub(crate) fn add_user_with_token(dir: &Path, name: &str, role: UserRole) -> String {
     let name = name.parse().unwrap();
     // The first user must be an admin.
-    drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin));
-    add_user(dir, &name, role).unwrap();
+    drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin, false));
+    add_user(dir, &name, role, false).unwrap();
     create_token(dir, &name, false, None, Vec::new()).unwrap()
 }
 
@@ -180,24 +180,22 @@ async fn user_header_is_accepted_only_from_trusted_proxies() {
     assert_problem(ask(&trusting, "").await, 401, "no-token").await;
     let peers = reqwest::Client::new().post(format!("{}/peers", trusting.url)).header("remote-user", "ann");
     assert_problem(peers.send().await.unwrap(), 403, "not-allowed").await;
-    add_user(trusting.server.dir(), &"root".parse().unwrap(), UserRole::Admin).unwrap();
+    add_user(trusting.server.dir(), &"root".parse().unwrap(), UserRole::Admin, false).unwrap();
     assert_problem(ask(&trusting, "ann").await, 403, "no-account").await;
     let other = Fleet::open(0, &[header, &of("10.0.0.0/8")]);
     assert_problem(ask(&other, "ann").await, 400, "bad-request").await;
 }
 
 #[test]
-fn cli_manages_accounts_and_public_bind_requires_them() {
+fn cli_manages_accounts() {
     let dir = tempfile::tempdir().unwrap();
     let run = |args: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_grapevine"));
         let done = command.args(args.split(' ')).args(["--data-dir", dir.path().to_str().unwrap()]).output().unwrap();
         (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
-    let (code, output) = run("serve --host 0.0.0.0 --port 0");
-    assert!(code == 2 && output.contains("refusing to listen on non-loopback address"), "{output}");
     assert!(run("user add bob").1.contains("must be an admin"));
-    assert!(run("user add ann --role admin").1.contains("now requires authentication"));
+    assert!(run("user add ann --role admin").1.contains("requires tokens"));
     let (_, token) = run("token create ann --expires 90d");
     let (id, secret) = token.trim().strip_prefix("gvt_").unwrap().split_once('_').unwrap();
     for (args, code, part) in [
@@ -207,7 +205,11 @@ fn cli_manages_accounts_and_public_bind_requires_them() {
         ("user remove ann", 2, "is the last admin"),
         ("user change ann --role viewer", 2, "is the last admin"),
         ("user change ann --role admin", 0, "Changed the role of user ann to admin"),
+        ("user add bob", 0, "Added user bob"),
+        ("user remove bob", 0, "Removed user bob"),
         ("token create bob", 2, "user bob does not exist"),
+        ("user add bob", 2, "--reuse-name"),
+        ("user add bob --reuse-name", 0, "Added user bob"),
         ("token revoke 0", 2, "token 0 does not exist"),
         (&format!("token revoke {id}"), 0, "Revoked token"),
     ] {

@@ -9,7 +9,6 @@ mod drain_rules;
 mod file_times;
 mod old_processes;
 mod port_drain;
-mod private_keys;
 pub(crate) mod shop;
 mod units;
 mod url_checks;

@@ -96,6 +96,7 @@ async fn server_that_lost_data_cannot_replace_its_backup() {
     fleet.server.stop();
     fs::remove_file(data.join("users.json")).unwrap();
     workspace.refuses(&args, "lacks the accounts");
+    workspace.run(&format!("user remove-all --data-dir {}", data.display()));
 
     fs::remove_file(data.join("grapevine.db")).unwrap();
     fleet.server.restart_with(&["--new-catalogue"]);

@@ -22,6 +22,7 @@ async fn embedded_broker_meets_the_contract() {
 async fn check_contract(broker: &impl Broker) {
     every_message_is_settled_and_delivered(broker).await;
     unacknowledged_messages_are_delivered_again(broker).await;
+    a_requeued_message_is_delivered_again(broker).await;
     no_more_than_the_prefetch_is_delivered(broker).await;
     a_rejected_message_is_a_dead_letter(broker).await;
     a_message_that_is_never_acknowledged_is_a_dead_letter(broker).await;
@@ -58,6 +59,18 @@ async fn unacknowledged_messages_are_delivered_again(broker: &impl Broker) {
         expect_ok(deliveries.ack(delivery.tag)).await;
     }
     assert_eq!(expect_confirmed(&mut publisher, 3).await, ids(&messages));
+}
+
+async fn a_requeued_message_is_delivered_again(broker: &impl Broker) {
+    let mut publisher = expect_ok(broker.publisher()).await;
+    expect_ok(publisher.send(vec![message(0)])).await;
+    let mut deliveries = expect_ok(broker.subscribe()).await;
+    let first = expect_ok(deliveries.next()).await;
+    expect_ok(deliveries.requeue(first.tag)).await;
+    let again = expect_ok(deliveries.next()).await;
+    assert_eq!(again.id, first.id);
+    expect_ok(deliveries.ack(again.tag)).await;
+    expect_confirmed(&mut publisher, 1).await;
 }
 
 async fn no_more_than_the_prefetch_is_delivered(broker: &impl Broker) {

@@ -128,6 +128,18 @@ const COMPANIONS: &[(&str, [&str; 2])] = &[
 const NOT_IN_A_FILE: &str = "config";
 /// A version that a job has left in the environment must not choose what a later rollback undoes.
 const WITHOUT_VARIABLE: &str = "rollback --from";
+const RESTRICTIONS: [&str; 10] = [
+    "push --readers",
+    "push --exclude",
+    "push --exclude-from",
+    "push --if-version",
+    "push --dry-run",
+    "token create --scope",
+    "token create --read-only",
+    "token create --expires",
+    "user add --role",
+    "user change --role",
+];
 const YES: [&str; 6] = ["1", "true", "yes", "on", "TRUE", "On"];
 const NO: [&str; 5] = ["0", "false", "no", "off", "No"];
 
@@ -347,13 +359,12 @@ mod slow {
             assert_eq!(by_variable, given, "{name} by its variable");
             let by_file = flag.read_with_file(&sample).unwrap_or_else(|error| panic!("{name}: {error}"));
             assert_eq!(by_file, given, "{name} in the file");
-            let mut when_empty = unset;
-            if name == "push --readers" {
-                // The push must say who can read the name instead.
-                let remembered = r#"empty_readers: Some("GRAPEVINE_PUSH_READERS")"#;
-                when_empty = when_empty.map(|unset| unset.replace("empty_readers: None", remembered));
-            }
-            assert_eq!(flag.read(&[], Some("")).ok(), when_empty, "{name}: an empty variable must count as unset");
+            let when_empty = unset.filter(|_| !RESTRICTIONS.contains(&name.as_str()));
+            assert_eq!(
+                flag.read(&[], Some("")).ok(),
+                when_empty,
+                "{name}: an empty variable must count as unset, unless it restricts"
+            );
         }
     }
 

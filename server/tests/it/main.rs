@@ -70,6 +70,7 @@ mod receipts;
 mod recovery;
 mod release_events;
 mod releases;
+mod safe_defaults;
 mod schema;
 mod scoped_tokens;
 mod scripts;

@@ -14,12 +14,13 @@ mod small_changes;
 use std::process::Command;
 
 use grapevine_control::wire::readiness::ReadyOut;
-use grapevine_testbed::client::Outcome;
+use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::{Fleet, cluster_command, form};
 use grapevine_testbed::node::Variables;
 use grapevine_testbed::postgres::{Database, Postgres};
 use grapevine_testbed::process::short_timers;
 use grapevine_testbed::proxy::Proxy;
+use grapevine_testbed::rabbit::{Access, SharedRabbit};
 use grapevine_testbed::seaweed::{Bucket, Seaweed};
 use grapevine_testbed::wait::eventually;
 use reqwest::{Method, Response};
@@ -37,6 +38,8 @@ use crate::gate::limit_holds_while_a_host_is_killed;
 use crate::incidents::repeated_rollback_never_restores_the_bad_release_unasked;
 use crate::operate::orders_outlast_their_host;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
+use crate::safe_defaults::accounts::lost_accounts_keep_the_api_closed;
+use crate::safe_defaults::shared_queue::{live, machine};
 use crate::services::names_of_a_service_share_one_limit;
 use crate::staged::faults::{
     machine_counts_as_a_holder_after_a_restore, machines_return_a_newer_policy, other_host_finishes_the_rollout,
@@ -195,6 +198,34 @@ async fn turns_survive_the_loss_of_a_host() {
 
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn lost_accounts_keep_a_host_closed() {
+        let storage = Storage::new();
+        let lose = || drop(storage.database.query("DELETE FROM documents WHERE name = 'accounts'"));
+        lost_accounts_keep_the_api_closed(&mut storage.first_host(&[]), lose).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hosts_without_a_cluster_forward_each_others_events_from_one_queue() {
+        let (storage, rabbit) = (Storage::new(), SharedRabbit::lease(Access::OwnQueues).await);
+        let flags = ["--amqp-url", &rabbit.url(), "--queue", "grapevine.hosts"];
+        let start =
+            |flags: &[&str]| Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, flags, storage.variables());
+        let a = start(&flags);
+        let b = start(&[&flags[..], &["--peer", &a.server.addr]].concat());
+        let workspace = Workspace::new(&a);
+        let _machine = machine(&a, &workspace, "web").await;
+
+        for (number, host) in [&a, &a, &b, &b].into_iter().enumerate() {
+            workspace.write("site", number.to_string());
+            workspace.run(&format!("push site --wait 1m --url {}", host.url));
+            eventually("the version is live", async || live(&workspace, "web") == number.to_string()).await;
+        }
+        for host in [&a, &b] {
+            assert_eq!(host.get::<ReadyOut>("/ready").await.conditions, []);
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn idempotency_key_holds_across_hosts_while_in_flight_and_afterwards() {

@@ -111,7 +111,7 @@ impl Site {
         let site = Self::define(fleet, &steps, "policy = { max-parallel = 1, soak = '500ms' }").await;
         site.issue();
         site.workspace.run("push cert --wait 1m");
-        site.workspace.run("push key --wait 1m");
+        site.workspace.run("push key --public --wait 1m");
         site.take_reloads();
         site
     }
@@ -406,7 +406,7 @@ mod slow {
         site.expect(1, "status", "it lacks alice/key");
         workspace.refuses(PUSH, "key has no version");
 
-        workspace.run("push key --wait 1m");
+        workspace.run("push key --public --wait 1m");
         site.take_reloads();
         site.issue();
         workspace.refuses(PUSH, "in no service with a policy");

@@ -174,7 +174,7 @@ async fn generated_urls_include_the_base_path() {
 async fn forwarded_headers_are_ignored() {
     let app = App::start().await;
     let forwarded = |call: RequestBuilder| {
-        call.header("forwarded", "host=evil.example;proto=https;for=10.0.0.1")
+        call.header("forwarded", "host=evil.example;proto=https;for=127.0.0.1")
             .header("x-forwarded-host", "evil.example")
             .header("x-forwarded-proto", "https")
             .header("x-forwarded-prefix", "/elsewhere")

@@ -158,11 +158,10 @@ async fn only_a_refused_check_is_audited() {
 }
 
 #[test]
-fn scope_that_is_empty_or_matches_nothing_causes_a_warning() {
+fn scope_that_matches_nothing_causes_a_warning() {
     let workspace = Workspace::offline();
     workspace.run("user add ci --role admin --data-dir data");
     for (scope, expected) in [
-        ("", "GRAPEVINE_TOKEN_SCOPE is empty, so the token reaches every name that its user does"),
         ("ci/web/*", r#"omit the owner, as in "web/*""#),
         ("db/*,/web/*", r#""/web/*" matches no pushed name"#),
         ("web/", "matches no pushed name"),

@@ -47,6 +47,18 @@ pub(super) enum Separation {
     Undecided,
 }
 
+/// Returns the short IDs of the servers that the sender of `hello` knows.
+pub fn listed_servers(hello: &Hello) -> BTreeSet<u64> {
+    let parse = |feature: &Feature| u64::from_str_radix(feature.name.strip_prefix(SERVER_PREFIX)?, 16).ok();
+    hello.features.iter().filter_map(parse).collect()
+}
+
+/// Returns the short ID of the server that has made `update`. One that was injected at a peer, or comes from a legacy
+/// program, lacks an owner or an origin.
+pub fn server_of(update: &FileUpdate) -> Option<u64> {
+    (update.owner.is_some() && update.origin != PeerId([0; 32])).then(|| short_id(update.origin))
+}
+
 impl Affiliation {
     /// `host` is the server in whose process the node runs.
     pub(super) fn new(host: Option<PeerId>) -> Self {
@@ -57,10 +69,9 @@ impl Affiliation {
         self.insert(short_id(server));
     }
 
-    /// An update without an owner was injected at a peer, or comes from a legacy one.
     pub(super) fn note_update(&mut self, update: &FileUpdate) {
-        if update.owner.is_some() {
-            self.note_server(update.origin);
+        if let Some(server) = server_of(update) {
+            self.insert(server);
         }
     }
 
@@ -83,8 +94,7 @@ impl Affiliation {
 
     /// Decides whether the sender of `hello` may become a neighbour. If so, its servers are this node's too.
     pub(super) fn admit(&mut self, hello: &Hello, introduction: Introduction) -> Result<(), Separation> {
-        let parse = |feature: &Feature| u64::from_str_radix(feature.name.strip_prefix(SERVER_PREFIX)?, 16).ok();
-        let theirs: BTreeSet<u64> = hello.features.iter().filter_map(parse).collect();
+        let theirs = listed_servers(hello);
         if theirs.is_empty() {
             return Ok(());
         }

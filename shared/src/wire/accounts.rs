@@ -1,6 +1,6 @@
 //! User accounts and API tokens: the stored format and the REST bodies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -52,6 +52,9 @@ pub struct Accounts {
     pub users: BTreeMap<UserId, UserRole>,
     /// Tokens, keyed by their public ID.
     pub tokens: BTreeMap<String, Token>,
+    /// The names of removed users, which still own their files and shares.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed: BTreeSet<UserId>,
 }
 
 /// The stored record of a browser sign-in. The session ID itself is never stored.
@@ -96,6 +99,9 @@ pub struct UserIn {
     pub name: String,
     /// Role to grant.
     pub role: UserRole,
+    /// Accept the name of a removed user, whose files and shares the new one gets.
+    #[serde(default)]
+    pub reuse_name: bool,
 }
 
 /// Response to `POST /tokens`.

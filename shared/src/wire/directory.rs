@@ -28,16 +28,21 @@ pub const MAX_DEPTH: usize = 64;
 const MAX_PATH_BYTES: usize = 4095;
 /// Ends an archive.
 pub const TRAILER: [u8; 1024] = [0; 1024];
+/// The name that clients leave out at any depth. A repository has every secret that was ever committed, and often a token.
+pub const GIT_DIR: &str = ".git";
 
 const BLOCK_BYTES: u64 = 512;
 /// Size of the name and link name fields of a tar header.
 const FIELD_BYTES: usize = 100;
 /// 2000-01-01. GNU tar warns about a modification time of zero.
 const MTIME: u64 = 946_684_800;
+const STICKY: u32 = 0o1000;
+const OTHERS_MAY_WRITE: u32 = 0o002;
 
-/// Returns whether a file or directory with this name is seldom meant for other machines.
-pub fn is_private(name: &str) -> bool {
-    [".git", ".env", ".ssh"].contains(&name) || name.starts_with(".env.")
+/// Returns the mode with which clients publish an entry. A build with umask 000 would otherwise let every user of a
+/// machine replace the live code. In a sticky directory, they can only add files.
+pub fn published_mode(mode: u32, is_directory: bool) -> u32 {
+    if is_directory && mode & STICKY != 0 { mode } else { mode & !OTHERS_MAY_WRITE }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

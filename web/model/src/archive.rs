@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shared::wire::directory::{self, DirectoryError, Entry, Kind, MAX_ENTRIES, Rules, is_private};
+use grapevine_control::secrets::{Reason, Secret, has_secret_name};
+use shared::wire::directory::{self, DirectoryError, Entry, GIT_DIR, Kind, MAX_ENTRIES, Rules, published_mode};
 use shared::wire::names::{EntryKind, EntryOut};
 
 /// Browsers do not expose modes.
@@ -14,6 +15,7 @@ const DIRECTORY_MODE: u32 = 0o755;
 pub struct Tree<F> {
     /// Keyed by path components, which sort in archive order. The root has none.
     entries: BTreeMap<Vec<String>, Node<F>>,
+    omits_git: bool,
 }
 
 #[derive(Debug)]
@@ -30,8 +32,9 @@ pub struct Remarks {
     pub kept: Vec<String>,
     /// Files that the latest version lacks, so that their modes are unknown.
     pub new: Vec<String>,
-    /// New entries for which [`is_private`] holds.
-    pub private: Vec<String>,
+    /// The secrets whose paths the latest version lacks.
+    pub secrets: Vec<Secret>,
+    pub omits_git: bool,
     /// The directories and symlinks of the latest version that are gone, without those inside them.
     pub removed: Vec<String>,
     /// The kept symlinks whose targets are gone, or whose text the listing has replaced because it is not UTF-8.
@@ -51,13 +54,20 @@ impl<F> Node<F> {
 
 impl<F> Default for Tree<F> {
     fn default() -> Self {
-        Self { entries: BTreeMap::from([(Vec::new(), Node::DIRECTORY)]) }
+        Self { entries: BTreeMap::from([(Vec::new(), Node::DIRECTORY)]), omits_git: false }
     }
 }
 
 impl<F> Tree<F> {
     pub fn is_empty(&self) -> bool {
         self.entries.len() == 1
+    }
+
+    /// Returns whether the entry at `path` is left out, and remembers that for the [`Remarks`].
+    pub fn omits(&mut self, path: &[String]) -> bool {
+        let is_in_git = path.iter().any(|name| name == GIT_DIR);
+        self.omits_git |= is_in_git;
+        is_in_git
     }
 
     /// Adds a file with its size in bytes, or a directory if `file` is `None`. Missing parents are added too.
@@ -78,16 +88,22 @@ impl<F> Tree<F> {
     }
 
     /// Takes what a browser cannot see from the entries of the `latest` version, which are in archive order: modes,
-    /// symlinks and directories without files. Those in a directory that has been removed stay removed.
-    pub fn inherit(&mut self, latest: &[EntryOut]) -> Remarks {
+    /// symlinks and directories without files. Those in a directory that has been removed stay removed. `keys` are the
+    /// paths of the files that have a private key.
+    pub fn inherit(&mut self, latest: &[EntryOut], keys: &BTreeSet<String>) -> Remarks {
         let files = latest.iter().filter(|entry| entry.kind == EntryKind::File);
         let filled: BTreeSet<_> =
             files.flat_map(|file| file.path.match_indices('/').filter_map(|(end, _)| file.path.get(..end))).collect();
-        let mut remarks = Remarks::default();
+        let mut remarks = Remarks { omits_git: self.omits_git, ..Remarks::default() };
         let mut known = BTreeSet::new();
         for entry in latest {
             let path = components(&entry.path);
             let Ok(mode) = u32::from_str_radix(&entry.mode, 8) else { continue };
+            let mode = if entry.kind == EntryKind::Symlink {
+                mode
+            } else {
+                published_mode(mode, entry.kind == EntryKind::Directory)
+            };
             let parent = path.split_last().and_then(|(_, parent)| self.entries.get(parent));
             let has_parent = parent.is_some_and(|parent| parent.kind == Kind::Directory);
             match (self.entries.get_mut(&path), entry.kind) {
@@ -116,8 +132,13 @@ impl<F> Tree<F> {
             }
         }
         for (path, node) in self.entries.iter().filter(|(path, _)| !known.contains(*path)) {
-            remarks.new.extend(node.content.is_some().then(|| path.join("/")));
-            remarks.private.extend(path.last().is_some_and(|name| is_private(name)).then(|| path.join("/")));
+            let path = path.join("/");
+            remarks.new.extend(node.content.is_some().then(|| path.clone()));
+            if keys.contains(&path) {
+                remarks.secrets.push(Secret { path, reason: Reason::PrivateKey });
+            } else if has_secret_name(&path) && node.kind != (Kind::File { size_bytes: 0 }) {
+                remarks.secrets.push(Secret { path, reason: Reason::Name });
+            }
         }
         remarks
     }
@@ -204,7 +225,7 @@ mod tests {
             ("removed", Directory, "0755"),
             ("removed/file", File, "0644"),
             ("removed/link", Symlink, "0777"),
-            ("run", File, "0755"),
+            ("run", File, "0757"),
         ];
         let latest = latest.map(|(path, kind, mode)| EntryOut {
             path: path.to_owned(),
@@ -213,17 +234,19 @@ mod tests {
             size_bytes: 0,
             target: (kind == Symlink).then(|| "../run".to_owned()),
         });
-        let mut tree = tree(&[".env", ".git/HEAD", "now-a-file", "run"]);
-        let Remarks { kept, new, private, removed, broken } = tree.inherit(&latest);
-        assert_eq!((removed, broken), (vec!["removed".to_owned()], Vec::new()));
-        assert_eq!(self::tree(&[".env"]).inherit(&latest).broken, ["enabled/site → ../run"]);
-        assert_eq!(
-            [kept, new, private].map(|it| it.join(" ")),
-            ["enabled enabled/site", ".git/HEAD now-a-file", ".git"]
-        );
+        let mut tree = tree(&[".env", ".env.local", "key", "now-a-file", "run"]);
+        assert!(tree.omits(&components("lib/.git/HEAD")) && !tree.omits(&components(".github")));
+        let keys = [".env", "key"].map(str::to_owned).into();
+        let Remarks { kept, new, secrets, omits_git, removed, broken } = tree.inherit(&latest, &keys);
+
+        assert_eq!((removed, broken, omits_git), (vec!["removed".to_owned()], Vec::new(), true));
+        assert_eq!(self::tree(&[".env"]).inherit(&latest, &keys).broken, ["enabled/site → ../run"]);
+        assert_eq!([kept, new].map(|it| it.join(" ")), ["enabled enabled/site", ".env.local key now-a-file"]);
+        let secrets: Vec<_> = secrets.iter().map(|it| (it.path.as_str(), it.reason)).collect();
+        assert_eq!(secrets, [(".env.local", Reason::Name), ("key", Reason::PrivateKey)]);
         assert_eq!(
             archive(tree).unwrap(),
-            "/ 750, /.env 600, /.git 755, /.git/HEAD 644, /enabled 700, /enabled/site 777, /now-a-file 644, /run 755"
+            "/ 750, /.env 600, /.env.local 644, /enabled 700, /enabled/site 777, /key 644, /now-a-file 644, /run 755"
         );
     }
 

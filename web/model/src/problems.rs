@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::facts::{Exception, FleetFacts, HealthState, OperationState};
-use grapevine_control::wire::readiness::ReceiverCondition;
+use grapevine_control::wire::readiness::UnstreamedCondition;
 use grapevine_control::wire::release_status::{ReleaseOut, page_of};
 use grapevine_control::wire::verdict::VerdictLevel;
 use serde::Deserialize;
@@ -17,7 +17,7 @@ use shared::wire::overview::Overview;
 use crate::fleet::condition_name;
 use crate::format;
 use crate::model::headline::{
-    Attention, DEAD_LETTERS, NOTIFICATIONS_FAILING, Trouble, capitalised, is_about_machines, joined, outage, statuses,
+    Attention, DEAD_LETTERS, Trouble, capitalised, is_about_machines, joined, outage, statuses,
 };
 use crate::model::{Model, has_roster, rollout};
 use crate::releases::{self, Line, Tone, named};
@@ -42,7 +42,7 @@ pub struct Fetched<'a> {
     /// Failed deliveries.
     pub deliveries: &'a [DeliveryOut],
     pub machines: &'a [Reporter],
-    pub receivers: Option<&'a ReceiverCondition>,
+    pub unstreamed: &'a [UnstreamedCondition],
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,7 @@ const RECOVER: Repair =
     Repair { path: "/recover", label: "Recover files from peers", done: "Recovered this server's files from peers." };
 
 /// Sums up for the header the problems that [`list`] takes from `fetched`.
-pub fn attention(Fetched { releases, deliveries, machines, receivers }: Fetched<'_>) -> Attention {
+pub fn attention(Fetched { releases, deliveries, machines, unstreamed }: Fetched<'_>) -> Attention {
     let files: Vec<_> = failed(releases, deliveries).map(DeliveryOut::name).collect();
     let covers_reports = covers_reports(releases);
     let mut codes = Vec::new();
@@ -81,7 +81,7 @@ pub fn attention(Fetched { releases, deliveries, machines, receivers }: Fetched<
         names: Some(releases.iter().filter(|it| is_own_problem(it)).map(ReleaseOut::name).chain(files).collect()),
         machines: JUDGED.iter().filter_map(|state| Some(Affected::by(*state, releases)?.subject)).collect(),
         conditions: codes.len(),
-        are_notifications_failing: receivers.is_some(),
+        of_server: unstreamed.iter().map(|condition| (title(&condition.name), condition.severity)).collect(),
     }
 }
 
@@ -153,8 +153,8 @@ fn failed<'a>(releases: &[ReleaseOut], deliveries: &'a [DeliveryOut]) -> impl It
 /// Returns the problems, the worst first.
 pub fn list(model: &Model, fetched: Fetched<'_>, utc_offset_min: i32) -> Vec<Problem> {
     let Some(overview) = model.overview() else { return Vec::new() };
-    let Fetched { releases, deliveries, machines, receivers } = fetched;
-    let mut problems = of_server(model, overview, receivers, utc_offset_min);
+    let Fetched { releases, deliveries, machines, unstreamed } = fetched;
+    let mut problems = of_server(model, overview, unstreamed, utc_offset_min);
     problems.extend(releases::matching(releases, "", true).into_iter().filter(|it| is_own_problem(it)).map(of_release));
     problems.extend(JUDGED.iter().filter_map(|state| of_health(*state, releases)));
 
@@ -176,15 +176,11 @@ fn advice(tone: Tone, subject: String, reason: &str, code: &str) -> Problem {
 fn of_server(
     model: &Model,
     overview: &Overview,
-    receivers: Option<&ReceiverCondition>,
+    unstreamed: &[UnstreamedCondition],
     utc_offset_min: i32,
 ) -> Vec<Problem> {
     let of_condition = |(condition, active): (&Condition, &ActiveCondition)| {
-        let tone = match condition.severity() {
-            Severity::Critical => Tone::Bad,
-            Severity::Warning => Tone::Wait,
-            Severity::Info => Tone::Idle,
-        };
+        let tone = tone_of(condition.severity());
         let since = format::clock(active.since_ms, utc_offset_min);
         let reason = format!("Since {}: {}", format::whole_seconds(&since), active.detail);
         let repair = match condition {
@@ -208,15 +204,21 @@ fn of_server(
         let problem = advice(Tone::Wait, DEAD_LETTERS.to_owned(), &reason, Condition::DeadLetters.code());
         problems.push(Problem { repair: Some(REQUEUE), ..problem });
     }
-    problems.extend(receivers.map(|failing| {
-        advice(
-            Tone::Wait,
-            NOTIFICATIONS_FAILING.to_owned(),
-            &failing.detail,
-            ConditionCode::NotificationsFailing.code(),
-        )
-    }));
+    problems.extend(unstreamed.iter().map(|it| advice(tone_of(it.severity), title(&it.name), &it.detail, &it.name)));
     problems
+}
+
+fn tone_of(severity: Severity) -> Tone {
+    match severity {
+        Severity::Critical => Tone::Bad,
+        Severity::Warning => Tone::Wait,
+        Severity::Info => Tone::Idle,
+    }
+}
+
+/// Turns a condition's code, such as `api_local_only`, into words.
+fn title(code: &str) -> String {
+    printable(&capitalised(&code.replace("api_", "API_").replace('_', " ")))
 }
 
 fn of_release(release @ ReleaseOut { facts, .. }: &ReleaseOut) -> Problem {

@@ -1,9 +1,11 @@
-//! Reads a folder's entries and builds its archive. Their content never enters WASM memory.
+//! Reads a folder's entries and builds its archive. Their content enters WASM memory only to be searched for keys.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use dashboard::archive::{Piece, Remarks, Tree};
 use gloo_timers::future::TimeoutFuture;
+use grapevine_control::secrets::is_searched;
 use js_sys::{Array, Promise, Uint8Array};
 use shared::format::printable;
 use shared::wire::directory::{DirectoryError, MAX_DEPTH};
@@ -12,7 +14,7 @@ use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
 use web_sys::{File, FileSystemDirectoryEntry, FileSystemDirectoryReader, FileSystemEntry, FileSystemFileEntry};
 
-use super::{Folder, Packed, Progress, picked_path, property};
+use super::{Folder, Packed, Progress, keys, picked_path, property};
 use crate::rest::upload::byte_count;
 
 /// The archive has a copy of each file up to this size, and refers to the others. The time that a browser takes to send it
@@ -27,18 +29,31 @@ struct Entries {
     tree: Tree<Promise>,
     files: u64,
     copied_bytes: u64,
+    /// The files of the current batch that await the search for keys, with their bytes.
+    unsearched: Vec<(String, Promise)>,
+    keys: BTreeSet<String>,
     progress: Progress,
 }
 
 impl Entries {
     async fn add_file(&mut self, path: Vec<String>, file: &File) -> Result<(), Reason> {
+        if self.tree.omits(&path) {
+            return Ok(());
+        }
+
         let size = byte_count(file.size());
         let is_copied = size <= MAX_COPIED_BYTES && self.copied_bytes < MAX_COPIES_BYTES;
         let content = if is_copied { file.array_buffer() } else { Promise::resolve(&JsValue::from(file)) };
         self.copied_bytes += if is_copied { size } else { 0 };
+        let joined = path.join("/");
+        if is_searched(&joined, size) {
+            self.unsearched.push((joined, if is_copied { content.clone() } else { file.array_buffer() }));
+        }
+
         self.files += 1;
         if self.files.is_multiple_of(BATCH_FILES) {
             (self.progress)(self.files);
+            self.search().await;
             // Lets the page draw. A failure is reported with those of the other files.
             drop(JsFuture::from(content.clone()).await);
             // A hidden browser tab delays each timer by a second.
@@ -47,6 +62,12 @@ impl Entries {
             }
         }
         Ok(self.tree.add(path, Some((size, content)))?)
+    }
+
+    async fn search(&mut self) {
+        for (path, buffer) in std::mem::take(&mut self.unsearched) {
+            self.keys.extend(keys::search_buffer(buffer).await.then_some(path));
+        }
     }
 }
 
@@ -67,7 +88,14 @@ impl Reason {
 
 pub(super) async fn pack(folder: Rc<Folder>, latest: Vec<EntryOut>, progress: Progress) -> Packed {
     let name = folder.name();
-    let mut entries = Entries { tree: Tree::default(), files: 0, copied_bytes: 0, progress };
+    let mut entries = Entries {
+        tree: Tree::default(),
+        files: 0,
+        copied_bytes: 0,
+        unsearched: Vec::new(),
+        keys: BTreeSet::new(),
+        progress,
+    };
     let packed = async {
         match &*folder {
             Folder::Dropped(root) => walk(root.clone(), &mut entries).await?,
@@ -77,7 +105,8 @@ pub(super) async fn pack(folder: Rc<Folder>, latest: Vec<EntryOut>, progress: Pr
                 }
             }
         }
-        assemble(entries.tree, &latest, &name).await
+        entries.search().await;
+        assemble(entries, &latest, &name).await
     };
     packed.await.map_err(|Reason(reason)| printable(&format!("Could not publish {name}: {reason}")))
 }
@@ -95,6 +124,9 @@ async fn walk(root: FileSystemDirectoryEntry, entries: &mut Entries) -> Result<(
             }
             for entry in batch.iter().map(FileSystemEntry::unchecked_from_js) {
                 let path = [&parent[..], &[entry.name()]].concat();
+                if entries.tree.omits(&path) {
+                    continue;
+                }
                 if entry.is_directory() {
                     entries.tree.add(path.clone(), None)?;
                     // A browser may follow a symlink loop. `Tree::write` refuses the entry at which this stops.
@@ -124,11 +156,15 @@ async fn open(entry: &FileSystemFileEntry) -> Result<File, JsValue> {
     Ok(JsFuture::from(file).await?.unchecked_into())
 }
 
-async fn assemble(mut tree: Tree<Promise>, latest: &[EntryOut], name: &str) -> Result<(File, Remarks), Reason> {
+async fn assemble(
+    Entries { mut tree, keys, .. }: Entries,
+    latest: &[EntryOut],
+    name: &str,
+) -> Result<(File, Remarks), Reason> {
     if tree.is_empty() {
         return Err(Reason("the folder is empty".to_owned()));
     }
-    let remarks = tree.inherit(latest);
+    let remarks = tree.inherit(latest, &keys);
     let pieces = Array::new();
     tree.write(|piece| {
         pieces.push(&match piece {

@@ -14,7 +14,7 @@ use shared::ids::Version;
 use shared::wire::rest::FileOut;
 
 use self::destination::Destination;
-use self::review::Review;
+use self::review::{PUBLIC, Review};
 use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, rows, text};
 use crate::components::upload::picker::choosers;
@@ -41,6 +41,7 @@ struct Form {
     name: RwSignal<String>,
     message: RwSignal<String>,
     readers: RwSignal<String>,
+    is_public: RwSignal<bool>,
     source: RwSignal<Option<Source>, LocalStorage>,
     step: RwSignal<Step, LocalStorage>,
     /// Counts the edits, so that the review of an earlier input is discarded.
@@ -64,6 +65,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         name: RwSignal::new(name),
         message: RwSignal::new(terms.message),
         readers: RwSignal::new(terms.readers),
+        is_public: RwSignal::new(false),
         source: RwSignal::new_local(source),
         step: RwSignal::new_local(Step::Editing),
         edits: StoredValue::new(0),
@@ -90,6 +92,10 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     let is_reviewed = move || form.step.with(|step| matches!(step, Step::Reviewed(_)));
     let verb = if is_promotion { "Promote" } else { "Publish" };
     let edited = move |_| form.reset(Step::Editing);
+    let toggle_public = move |event| {
+        form.is_public.set(event_target_checked(&event));
+        form.reset(Step::Editing);
+    };
     let outcome = move || match form.step.get() {
         Step::Editing => ().into_any(),
         Step::Comparing(files) => {
@@ -108,6 +114,10 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
                 <div on:input=edited hidden=flag(move || is_promotion || session.in_cluster.get() == Some(false))>
                     {text_field("Readers, such as role=db (if empty, they stay as they are)", "publish-readers", form.readers)}
                 </div>
+                <label hidden=is_promotion>
+                    <input type="checkbox" data-testid="publish-public" on:change=toggle_public/>
+                    " "{PUBLIC}
+                </label>
                 <div class="deeds">
                     {(!is_promotion).then(|| choosers("publish-input", on_files, on_folder, session.stale.into()))}
                     <span class="name">{text(chosen)}</span>
@@ -196,6 +206,7 @@ impl Form {
                 self.session,
                 &self.name.get_untracked(),
                 &self.readers.get_untracked(),
+                self.is_public.get_untracked(),
                 &source,
                 progress,
             )

@@ -191,7 +191,7 @@ impl Uploads {
         }
     }
 
-    /// Queues a folder as one directory. It is reviewed first if its name exists or it has private files.
+    /// Queues a folder as one directory. It is reviewed first if its name exists, or it has secrets or `.git`.
     pub(crate) fn add_folder(self, folder: Folder) {
         if !self.may_upload() {
             return;
@@ -212,7 +212,7 @@ impl Uploads {
                 return;
             };
             let job = Job { folder: Some(folder), ..Job::new(user, archive, Target::Publish { version: None }) };
-            if remarks.private.is_empty() {
+            if remarks.secrets.is_empty() && !remarks.omits_git {
                 self.add_job(Job { title: format!("{}/", job.name), needs_name_check: true, ..job });
             } else {
                 self.hold_for_review(job);

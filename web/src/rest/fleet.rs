@@ -3,7 +3,7 @@
 use dashboard::api::RestError;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::machine::MachineOut;
-use grapevine_control::wire::readiness::{ReadyOut, ReceiverCondition};
+use grapevine_control::wire::readiness::{ReadyOut, UnstreamedCondition};
 use grapevine_control::wire::turn::HoldIn;
 use shared::ids::{FileId, PeerId, UserId};
 use shared::wire::identity::IdentityOut;
@@ -46,9 +46,9 @@ pub(crate) async fn identity() -> Result<IdentityOut, RestError> {
     decode(&ApiRequest::without_user("GET", "/me").send().await?).await
 }
 
-pub(crate) async fn failing_receivers() -> Result<Option<ReceiverCondition>, RestError> {
+pub(crate) async fn unstreamed_conditions() -> Result<Vec<UnstreamedCondition>, RestError> {
     let ready: ReadyOut = decode(&ApiRequest::without_user("GET", "/ready").send().await?).await?;
-    Ok(ready.notifications_failing)
+    Ok(ready.more_conditions)
 }
 
 /// Removes a machine from the roster.

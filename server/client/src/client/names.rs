@@ -20,13 +20,13 @@ use shared::ids::{ContentHash, UserId};
 use shared::wire::delta_upload;
 use shared::wire::delta_upload::LANE_HEADER;
 use shared::wire::identity::IdentityOut;
-use shared::wire::names::RollbackIn;
+use shared::wire::names::{EntryOut, RollbackIn};
 use shared::wire::rest::FileOut;
 use tokio::time::timeout;
 
 use crate::client::known_chunks::KnownChunks;
 use crate::client::routes::{parameter, percent_encode};
-use crate::client::{Client, IDEMPOTENCY_KEY, REQUEST_TIMEOUT};
+use crate::client::{Client, IDEMPOTENCY_KEY, PAGE_SIZE, REQUEST_TIMEOUT};
 use crate::error::ClientError;
 use crate::push_request::PushRequest;
 
@@ -165,6 +165,13 @@ impl Client {
     pub(crate) async fn diff(&self, id: &str, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, ClientError> {
         let query = parameter("from", from) + &parameter("to", to);
         let path = format!("/files/{}/diff?{}", percent_encode(id), query.trim_start_matches('&'));
+        self.fetch(Method::GET, &path, CONTENT_TIMEOUT).await?.json()
+    }
+
+    /// Returns a page of a directory's entries that begins at `path`, or at the next entry if there is none.
+    pub(crate) async fn entries_from(&self, file: &FileOut, path: &str) -> Result<Vec<EntryOut>, ClientError> {
+        let query = format!("version={}&limit={PAGE_SIZE}&root=true{}", file.version, parameter("from", Some(path)));
+        let path = format!("/files/{}/entries?{query}", percent_encode(&file.id));
         self.fetch(Method::GET, &path, CONTENT_TIMEOUT).await?.json()
     }
 

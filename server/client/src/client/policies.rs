@@ -89,10 +89,6 @@ impl Client {
         Ok(self.release(id).await?.and_then(|release| release.readers))
     }
 
-    pub(crate) async fn has_cluster(&self) -> Result<bool, ClientError> {
-        Ok(self.me().await?.cluster.is_some())
-    }
-
     pub(crate) async fn control_stages(&self, id: &str, action: &str) -> Result<StagesOut, ClientError> {
         self.fetch(Method::POST, &path(id, &format!("stages/{action}")), REQUEST_TIMEOUT).await?.json()
     }

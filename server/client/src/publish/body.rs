@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use grapevine_base::blocking::{Blocking, spawn_blocking};
-use grapevine_control::publish_rules::KeySearch;
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
 use reqwest::Body;
@@ -49,7 +48,7 @@ pub(super) struct Sent {
 
 /// The body stays incomplete unless the whole source was read without a change, so the server commits nothing else.
 /// Without a `delta`, the source must be small enough to be held in memory.
-pub(super) fn start(source: Arc<Source>, delta: Option<Delta>, mut keys: KeySearch) -> Upload {
+pub(super) fn start(source: Arc<Source>, delta: Option<Delta>) -> Upload {
     let is_divided = delta.as_ref().is_some_and(|delta| delta.known.has_lanes);
     let (parts, queue) = mpsc::channel(QUEUED_PARTS);
     let (progress, sent) = watch::channel(Sent::default());
@@ -66,11 +65,10 @@ pub(super) fn start(source: Arc<Source>, delta: Option<Delta>, mut keys: KeySear
             }
         };
         if let Some(delta) = delta {
-            return delta.encode(&source, &runtime, keys, enqueue);
+            return delta.encode(&source, &runtime, enqueue);
         }
         let mut content = Vec::new();
         source.write(&mut content)?;
-        keys.feed(&content);
         let hash = ContentHash(blake3::hash(&content).into());
         if !content.is_empty() {
             enqueue(content, source.size_bytes()).map_err(TreeError::Output)?;

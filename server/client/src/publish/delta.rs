@@ -8,7 +8,6 @@ use std::num::NonZero;
 use std::sync::Arc;
 
 use grapevine_base::names::Name;
-use grapevine_control::publish_rules::KeySearch;
 use grapevine_control::wire::prefetch::MIN_NEW_BYTES;
 use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
@@ -77,7 +76,6 @@ impl Delta {
         mut known: KnownChunks,
         cache: Option<Cache>,
         is_rescan: bool,
-        mut keys: KeySearch,
     ) -> Result<Self, TreeError> {
         let size_bytes = source.size_bytes();
         let needs_hash = is_rescan || !known.is_extended;
@@ -103,7 +101,7 @@ impl Delta {
         let base = if is_announced { None } else { base };
         let pass =
             Pass { source, runtime, base: base.as_ref(), known: &known, needs_records: false, trusts_base: false };
-        let (manifest, hash) = pass.list(&mut keys, is_announced || needs_hash)?;
+        let (manifest, hash) = pass.list(is_announced || needs_hash)?;
         let old = (known.base_chunks > 0).then(|| runtime.block_on(OldBlocks::new(client, name, &known, &manifest)));
 
         let mut matches = Matches::default();
@@ -117,7 +115,6 @@ impl Delta {
         mut self,
         source: &Source,
         runtime: &Handle,
-        mut keys: KeySearch,
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Option<ContentHash>, TreeError> {
         let mut head = Vec::new();
@@ -132,12 +129,6 @@ impl Delta {
         send(head, 0).map_err(TreeError::Output)?;
 
         let mut whole = (self.needs_hash && !self.is_listed).then(blake3::Hasher::new);
-        let inspect = |data: &[u8]| {
-            if !self.is_listed {
-                whole.as_mut().map(|whole| whole.update(data));
-                keys.feed(data);
-            }
-        };
         let pass = Pass {
             source,
             runtime,
@@ -146,7 +137,7 @@ impl Delta {
             needs_records: true,
             trusts_base: self.is_listed,
         };
-        let chunks = pass.run(self.old.take(), inspect, &mut send)?;
+        let chunks = pass.run(self.old.take(), whole.as_mut(), &mut send)?;
         source.check_unchanged()?;
 
         let hash = self.hash.or(whole.map(|whole| ContentHash(whole.finalize().into())));
@@ -173,18 +164,14 @@ impl Delta {
 impl Pass<'_> {
     /// Returns the source's manifest. That has the content's hash only if it `needs_hash`, which rules out a `base`.
     /// Blocking.
-    fn list(&self, keys: &mut KeySearch, needs_hash: bool) -> Result<(Manifest, Option<ContentHash>), TreeError> {
+    fn list(&self, needs_hash: bool) -> Result<(Manifest, Option<ContentHash>), TreeError> {
         let mut whole = needs_hash.then(blake3::Hasher::new);
         let mut progress = Progress::new("hashing");
-        let inspect = |data: &[u8]| {
-            whole.as_mut().map(|whole| whole.update(data));
-            keys.feed(data);
-        };
         let show = |_records, done| {
             progress.set_bytes(done, self.source.size_bytes());
             Ok(())
         };
-        let chunks = self.run(None, inspect, show)?;
+        let chunks = self.run(None, whole.as_mut(), show)?;
         // Machines must not prefetch what is already out of date. Otherwise, the check after the upload is enough.
         if needs_hash {
             self.source.check_unchanged()?;
@@ -198,11 +185,11 @@ impl Pass<'_> {
         Ok((manifest.ok_or_else(too_large)?, hash))
     }
 
-    /// Passes the data that is read to `inspect` and the records to `send`. Returns all chunks. Blocking.
+    /// Passes the data that is read to `whole` and the records to `send`. Returns all chunks. Blocking.
     fn run(
         &self,
         mut old: Option<OldBlocks>,
-        mut inspect: impl FnMut(&[u8]),
+        mut whole: Option<&mut blake3::Hasher>,
         mut send: impl FnMut(Vec<u8>, u64) -> io::Result<()>,
     ) -> Result<Vec<Chunk>, TreeError> {
         let size_bytes = self.source.size_bytes();
@@ -216,7 +203,7 @@ impl Pass<'_> {
             let start = rechunker.offset();
             let batch = self.read_batch(&mut rechunker, &mut reader, std::mem::take(&mut buffer))?;
             let is_last = batch.end == size_bytes;
-            inspect(&batch.data);
+            whole.as_mut().map(|whole| whole.update(&batch.data));
 
             let known = self.needs_records.then(|| Arc::clone(self.known));
             let blocks = old.as_mut().and_then(|old| self.runtime.block_on(old.near(start, batch.data.len() as u64)));

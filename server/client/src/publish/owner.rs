@@ -70,10 +70,9 @@ impl Session {
                 }
                 Ok((owner, bare))
             }
-            Access::Publish => {
-                warn(&format!("publishing {literal}; to update {name} instead, pass --user {user} --name {bare}"));
-                Ok((self, name))
-            }
+            Access::Publish => Err(PublishError::Refused(format!(
+                "{name} is an artifact of the user {user}; to update it, pass --user {user} --name {bare}"
+            ))),
             Access::Existing | Access::Delete | Access::Policy => {
                 let remedy = if is_own { "omit the owner".to_owned() } else { format!("pass --user {user}") };
                 Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))

@@ -147,7 +147,7 @@ async fn save(
         let token = token.clone();
         move || {
             match (is_archive, is_fixed) {
-                (true, _) => directory::unpack(&content, &destination, &token)?,
+                (true, _) => directory::unpack(&content, &destination, is_confidential, &token)?,
                 // Stopping would leave a part of the content.
                 (false, true) => file::overwrite(&content, &destination)?,
                 (false, false) => file::replace(&content, &destination, is_confidential, &token)?,

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
-use grapevine_control::publish_rules::{KeySearch, former_readers_warning, has_stray_spaces, kind_change};
+use grapevine_control::publish_rules::{former_readers_warning, has_stray_spaces, kind_change, no_readers_warning};
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_control::wire::set::{MAX_MEMBERS, MemberIn, SetIn};
@@ -35,7 +36,6 @@ use crate::publish::cache::Cache;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::fallback::Fallback;
-use crate::publish::secrets::public_warnings;
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
 use crate::retry::Retry;
@@ -52,16 +52,15 @@ const MIN_DELTA_BYTES: u64 = 1 << 20;
 const MIN_COPY_BYTES_PER_S: u64 = 20 << 20;
 
 /// A scanned source that may be published.
-struct Prepared {
-    request: PushRequest,
-    name: Name,
-    source: Arc<Source>,
+pub(super) struct Prepared {
+    pub(super) request: PushRequest,
+    pub(super) name: Name,
+    pub(super) source: Arc<Source>,
     /// The name's latest version.
-    before: Option<FileOut>,
-    cache: Option<Cache>,
-    keys: KeySearch,
+    pub(super) before: Option<FileOut>,
+    pub(super) cache: Option<Cache>,
     /// The copy of a stream.
-    spooled: Option<NamedTempFile>,
+    pub(super) spooled: Option<NamedTempFile>,
 }
 
 /// The content that one attempt uploaded.
@@ -88,7 +87,7 @@ impl Session {
         match self.send::<PublishOut>(&prepared, Purpose::Publish(&new_commit_id()?)).await {
             // Without a hash, the server has verified the chunks.
             Ok((published, hash)) if hash.is_none_or(|it| it.to_string() == published.file.content_hash) => {
-                self.warn_about_readers(&prepared, Some(&published.file)).await;
+                self.warn_without_readers(&prepared).await;
                 if let Some(warning) =
                     former_readers.zip(readers).and_then(|(before, now)| former_readers_warning(&before, now))
                 {
@@ -145,7 +144,6 @@ impl Session {
         if hash.is_some_and(|it| it.to_string() != member.content_hash) {
             return Err(PublishError::Corrupted);
         }
-        self.warn_about_readers(prepared, prepared.before.as_ref()).await;
         Ok(MemberIn { if_version: prepared.request.if_version, ..member })
     }
 
@@ -157,18 +155,17 @@ impl Session {
             return Err(unexpected_version(&prepared, latest));
         }
         let (diff, _hash) = self.send(&prepared, Purpose::DryRun).await?;
-        self.warn_about_readers(&prepared, prepared.before.as_ref()).await;
+        self.warn_without_readers(&prepared).await;
         Ok((prepared.name, diff))
     }
 
-    /// `file` is `None` if the name does not exist yet.
-    async fn warn_about_readers(&self, prepared: &Prepared, file: Option<&FileOut>) {
-        let Prepared { request, name, source, keys, spooled, .. } = prepared;
-        if let Some(readers) = &request.readers {
-            return self.warn_without_readers(readers).await;
+    async fn warn_without_readers(&self, prepared: &Prepared) {
+        if let Some(readers) = &prepared.request.readers
+            && let Ok(machines) = self.client.once().roster().await
+            && let Some(warning) = no_readers_warning(&machines, readers)
+        {
+            warn(&format!("{warning}; see {}", Hint::client("machines")));
         }
-        let warnings = if spooled.is_none() { public_warnings(&request.path, source) } else { Vec::new() };
-        self.warn_if_public(name, file, keys, source, warnings).await;
     }
 
     async fn prepare(&self, request: PushRequest) -> Result<Prepared, PublishError> {
@@ -185,11 +182,19 @@ impl Session {
             }
             None => self.refuse_second_name(&name).await?,
         }
-        for warning in source.warnings() {
+
+        let cache = if spooled.is_none() { Cache::of(source.contents().root()) } else { None };
+        let prepared = Prepared { request, name, source, before, cache, spooled };
+        self.screen(&prepared).await?;
+
+        if prepared.source.omits_git() {
+            // Standard error may be closed.
+            drop(writeln!(io::stderr(), "left out .git; pass --keep-git to publish it"));
+        }
+        for warning in prepared.source.warnings() {
             warn(&warning);
         }
-        let cache = if spooled.is_none() { Cache::of(source.contents().root()) } else { None };
-        Ok(Prepared { request, name, source, before, cache, keys: KeySearch::default(), spooled })
+        Ok(prepared)
     }
 
     /// Like [`Self::send_once`], but reads a source again if only its change times have moved.
@@ -216,10 +221,7 @@ impl Session {
         prepared: &Prepared,
         purpose: Purpose<'_>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
-        let Prepared { request, name, source, before, .. } = prepared;
-        if let Some(setting) = &request.empty_readers {
-            self.check_empty_readers(setting, name, before.as_ref(), source).await?;
-        }
+        let Prepared { name, source, .. } = prepared;
         let mut retry = self.client.retry();
         let mut most_known = 0;
         let mut fallback = Fallback::default();
@@ -296,7 +298,7 @@ impl Session {
 
     async fn upload<T: DeserializeOwned>(
         &self,
-        Prepared { request, name, source, keys, .. }: &Prepared,
+        Prepared { request, name, source, .. }: &Prepared,
         purpose: Purpose<'_>,
         delta: Option<Delta>,
     ) -> Result<(Result<T, ClientError>, Sent), PublishError> {
@@ -304,7 +306,7 @@ impl Session {
         let length = delta.is_none().then_some(total);
         let refers = delta.as_ref().is_some_and(|delta| delta.known.count() > 0);
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
-        let Upload { body, lanes, mut sent, reader, guard } = body::start(Arc::clone(source), delta, keys.clone());
+        let Upload { body, lanes, mut sent, reader, guard } = body::start(Arc::clone(source), delta);
         let mut request = pin!(self.client.put(name, request, purpose, body, lanes, length));
         let mut progress = Progress::new("uploading");
         let response = loop {
@@ -353,10 +355,9 @@ async fn plan_delta(client: &Client, prepared: &Prepared, known: KnownChunks) ->
     let target = (client.clone(), prepared.name.clone());
     let source = Arc::clone(&prepared.source);
     let cache = prepared.cache.clone();
-    let keys = prepared.keys.clone();
     let is_rescan = prepared.request.is_rescan;
     let runtime = Handle::current();
-    let plan = move || Delta::plan(&source, &runtime, target, known, cache, is_rescan, keys);
+    let plan = move || Delta::plan(&source, &runtime, target, known, cache, is_rescan);
     spawn_blocking(plan).await?.map_err(PublishError::Source)
 }
 
@@ -410,8 +411,7 @@ fn is_stream(path: &Path) -> bool {
 /// Scans the source. A stream is first copied to a temporary file, so that a retry can read it again. Blocking.
 fn scan(request: PushRequest) -> Result<(Arc<Source>, Option<NamedTempFile>), PublishError> {
     let PushRequest { path, scan, allow_empty, .. } = request;
-    let state =
-        if scan.excludes.is_empty() && scan.exclude_from.is_empty() { "is empty" } else { "is empty after --exclude" };
+    let has_exclusions = !scan.excludes.is_empty() || !scan.exclude_from.is_empty();
     let spooled = match &path {
         path if path == Path::new(STDIO) => Some(spool(io::stdin())?),
         path if is_stream(path) => Some(spool(File::open(path).map_err(TreeError::io("read", path))?)?),
@@ -424,6 +424,11 @@ fn scan(request: PushRequest) -> Result<(Arc<Source>, Option<NamedTempFile>), Pu
     let source = source.map_err(PublishError::Source)?;
     if !allow_empty && source.entries().unwrap_or(source.size_bytes()) == 0 {
         let what = if path == Path::new(STDIO) { "standard input".to_owned() } else { path.display().to_string() };
+        let state = match (has_exclusions, source.omits_git()) {
+            (true, _) => "is empty after --exclude",
+            (false, true) => "is empty without .git",
+            (false, false) => "is empty",
+        };
         return Err(PublishError::Refused(format!("{what} {state}; pass --allow-empty to publish it anyway")));
     }
     Ok((Arc::new(source), spooled))

@@ -1,131 +1,130 @@
-//! Warns about secrets that reach, or have reached, more machines than they should.
+//! Finds the secrets in a source. All functions block.
 
-use std::ffi::OsStr;
+use std::collections::HashSet;
+use std::num::NonZero;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::{panic, thread};
 
-use grapevine_base::blocking::spawn_blocking;
-use grapevine_base::hint::Hint;
-use grapevine_base::names::Name;
-use grapevine_control::publish_rules::{KeySearch, no_readers_warning, private_key_warning};
+use grapevine_control::secrets::{Reason, Secret, has_private_key, has_secret_name, is_searched};
+use grapevine_tree::TreeError;
 use grapevine_tree::pack::Source;
-use shared::content::tree_index::Listed;
-use shared::format::{listed, printable};
-use shared::wire::directory::is_private;
-use shared::wire::labels::Labels;
-use shared::wire::rest::FileOut;
+use shared::content::tree_index::{Listed, Stamp};
+use shared::wire::directory::{Entry, Kind};
 
-use crate::publish::error::PublishError;
-use crate::publish::{Session, warn};
+use crate::publish::cache::Cache;
 
-const BUFFER_BYTES: usize = 128 << 10;
+/// Fewer files are not worth another thread, or an entry in the cache.
+const FILES_PER_THREAD: usize = 256;
+/// Shorter names, such as `.env` and `.venv`, often differ by one letter on purpose.
+const MIN_MISSPELT_BYTES: usize = 6;
 
-/// Returns the warnings about a source that apply if every machine can read its name.
-pub(super) fn public_warnings(path: &Path, source: &Source) -> Vec<String> {
-    let file = path.file_name().and_then(OsStr::to_str).filter(|name| is_private(name)).map(str::to_owned);
-    let usual = source.private_entries().or(file).map(|entries| {
-        printable(&format!(
-            "entries that are usually private: {entries}; every machine can read this name, so pass --exclude or --readers"
-        ))
-    });
-    usual.into_iter().chain(private_file_warning(path, source)).collect()
+/// Returns the secret that a single file is, if any. `path` is `None` for a stream.
+pub(super) fn in_file(source: &Source, path: Option<&Path>, name: &str) -> Result<Option<Secret>, TreeError> {
+    let has_key = !with_keys(source, &source.listed()?, None)?.is_empty();
+    let paths = path.into_iter().chain([source.contents().root(), Path::new(name)]);
+    let is_owner_only = |path: &Path| path.metadata().is_ok_and(|found| found.mode() & 0o044 == 0);
+
+    let reason = if has_key {
+        Reason::PrivateKey
+    } else if paths.filter_map(Path::to_str).any(has_secret_name) {
+        Reason::Name
+    } else if path.is_some_and(is_owner_only) {
+        Reason::OwnerOnly
+    } else {
+        return Ok(None);
+    };
+    let path = path.map_or_else(|| "the input".to_owned(), |path| path.display().to_string());
+    Ok(Some(Secret { path, reason }))
 }
 
-/// Returns a warning if the source is a single file that only its owner can read.
-fn private_file_warning(path: &Path, source: &Source) -> Option<String> {
-    let mode = path.metadata().ok()?.mode() & 0o777;
-    (!source.is_directory() && mode & 0o044 == 0).then(|| {
-        format!(
-            "only its owner can read {} ({mode:04o}), but a single file carries no permissions, so machines deploy it \
-             as 0644; if it is secret, set the deployment's `mode` and push it under a new name with --readers",
-            path.display()
-        )
-    })
+/// Returns the secrets among the `entries` of a directory, in their order.
+pub(super) fn in_directory(
+    source: &Source,
+    entries: &[Listed],
+    cache: Option<&Cache>,
+) -> Result<Vec<Secret>, TreeError> {
+    let keys = with_keys(source, entries, cache)?;
+    let root = source.contents().root().to_string_lossy();
+
+    let secret = |Listed { entry, offset, .. }: &Listed| {
+        let path = String::from_utf8_lossy(&entry.path);
+        // A symlink holds only a path.
+        let has_content = entry.kind == Kind::Directory || entry.size_bytes() > 0;
+        let reason = if keys.contains(offset) {
+            Reason::PrivateKey
+        } else if has_content && has_secret_name(if path.is_empty() { &root } else { &path }) {
+            Reason::Name
+        } else if source.is_ignored_by_git(&entry.path) {
+            Reason::IgnoredByGit
+        } else if source.unmatched_exclusions().iter().any(|pattern| nearly_excludes(pattern, entry)) {
+            Reason::NearlyExcluded
+        } else {
+            return None;
+        };
+        Some(Secret { path: path.into_owned(), reason })
+    };
+    Ok(entries.iter().filter_map(secret).collect())
 }
 
-/// Returns `None` unless the source has a private key. For a directory, the text names the files: " in a.pem, b.pem".
-async fn find_key(source: &Arc<Source>) -> Result<Option<String>, PublishError> {
-    let source = Arc::clone(source);
-    let search = move || {
-        let mut reader = source.contents().reader();
-        let mut buffer = Vec::new();
-        let mut holders = Vec::new();
-        for Listed { entry, offset, .. } in source.contents().listing().entries() {
-            let mut search = KeySearch::default();
-            for at in (0..entry.size_bytes()).step_by(BUFFER_BYTES) {
-                buffer.resize(usize::try_from(entry.size_bytes() - at).unwrap_or(usize::MAX).min(BUFFER_BYTES), 0);
-                reader.read_exact_at(&mut buffer, offset + at)?;
-                search.feed(&buffer);
-            }
-            holders.extend(search.is_found().then(|| String::from_utf8_lossy(&entry.path).into_owned()));
-        }
-        Ok(holders)
+/// Returns whether `pattern` would match `entry` but for its case, or one wrong, missing or swapped letter.
+fn nearly_excludes(pattern: &str, entry: &Entry) -> bool {
+    let pattern = match pattern.strip_suffix('/') {
+        Some(_) if entry.kind != Kind::Directory => return false,
+        directory => directory.unwrap_or(pattern),
+    };
+    let subject = if pattern.contains('/') { &entry.path } else { entry.name() };
+    let pattern = pattern.trim_start_matches("./").trim_start_matches('/');
+
+    let allowed = usize::from(pattern.len() >= MIN_MISSPELT_BYTES);
+    pattern.len().abs_diff(subject.len()) <= allowed
+        && strsim::osa_distance(&pattern.to_lowercase(), &String::from_utf8_lossy(subject).to_lowercase()) <= allowed
+}
+
+/// Returns the offsets of the files that have a private key. Skips those in which the `cache` has seen none.
+fn with_keys(source: &Source, entries: &[Listed], cache: Option<&Cache>) -> Result<HashSet<u64>, TreeError> {
+    let is_searched = |it: &&Listed| is_searched(&String::from_utf8_lossy(&it.entry.path), it.entry.size_bytes());
+    let files: Vec<_> = entries.iter().filter(is_searched).collect();
+    let cache = cache.filter(|_cache| files.len() > FILES_PER_THREAD);
+    let keyless = cache.map(Cache::load_keyless).unwrap_or_default();
+    let is_unknown = |file: &&Listed| file.stamp.is_none_or(|stamp| !keyless.contains(&stamp));
+    let unknown: Vec<_> = files.iter().copied().filter(is_unknown).collect();
+
+    let keys = match search(source, &unknown) {
+        Err(TreeError::Changed(_)) => source.compare_by_content().and_then(|()| search(source, &unknown))?,
+        searched => searched?,
     };
 
-    let holders = spawn_blocking(search).await?.map_err(PublishError::Source)?;
-    Ok(holders
-        .first()
-        .map(|first| if first.is_empty() { String::new() } else { printable(&format!(" in {}", listed(&holders))) }))
+    if let Some(cache) = cache
+        && unknown.len() > keys.len()
+    {
+        let keyless = files.iter().filter(|file| !keys.contains(&file.offset));
+        cache.save_keyless(&keyless.filter_map(|file| file.stamp).collect::<Vec<Stamp>>());
+    }
+    Ok(keys)
 }
 
-impl Session {
-    /// Says who can read a name whose readers were meant to come from `setting`, and refuses to make a key public.
-    pub(super) async fn check_empty_readers(
-        &self,
-        setting: &str,
-        name: &Name,
-        before: Option<&FileOut>,
-        source: &Arc<Source>,
-    ) -> Result<(), PublishError> {
-        if let Some(before) = before
-            && let Some(readers) = self.client.readers(&before.id).await?
-        {
-            warn(&format!("{setting} is empty, so {name} keeps its readers: {readers}"));
-            return Ok(());
+fn search(source: &Source, files: &[&Listed]) -> Result<HashSet<u64>, TreeError> {
+    let search_part = |part: &[&Listed]| {
+        let mut reader = source.contents().reader();
+        let mut buffer = Vec::new();
+        let mut keys = Vec::new();
+        for Listed { entry, offset, .. } in part {
+            buffer.resize(usize::try_from(entry.size_bytes()).unwrap_or_default(), 0);
+            reader.read_exact_at(&mut buffer, *offset)?;
+            keys.extend(has_private_key(&buffer).then_some(*offset));
         }
-        // The upload skips the files that the cache knows.
-        let holder = find_key(source).await?;
-        let problem = format!("{setting} is empty, so every machine can read {name}");
-        if let Some(holder) = holder {
-            let remedy = "nothing was published. Give the readers, or remove that setting";
-            return Err(PublishError::Refused(format!(
-                "{problem}, which would contain a private key{holder}; {remedy}"
-            )));
-        }
-        warn(&problem);
-        Ok(())
-    }
+        Ok::<_, TreeError>(keys)
+    };
 
-    /// Warns about a private key or file, unless the name is confidential. A failed request only costs the warning.
-    pub(super) async fn warn_if_public(
-        &self,
-        name: &Name,
-        file: Option<&FileOut>,
-        keys: &KeySearch,
-        source: &Arc<Source>,
-        warnings: Vec<String>,
-    ) {
-        let is_public = async || match file {
-            Some(file) => matches!(self.client.readers(&file.id).await, Ok(None)),
-            None => true,
-        };
-        if (!keys.is_found() && warnings.is_empty()) || !is_public().await {
-            return;
+    let threads = thread::available_parallelism().map_or(1, NonZero::get);
+    let parts = files.chunks(files.len().div_ceil(threads).max(FILES_PER_THREAD));
+    thread::scope(|scope| {
+        let running: Vec<_> = parts.map(|part| scope.spawn(|| search_part(part))).collect();
+        let mut keys = HashSet::new();
+        for thread in running {
+            keys.extend(thread.join().unwrap_or_else(|cause| panic::resume_unwind(cause))?);
         }
-        for warning in warnings {
-            warn(&warning);
-        }
-        if keys.is_found() && matches!(self.client.has_cluster().await, Ok(true)) {
-            let holder = find_key(source).await.ok().flatten().unwrap_or_default();
-            warn(&private_key_warning(name.as_str(), &holder, "--readers"));
-        }
-    }
-
-    pub(super) async fn warn_without_readers(&self, readers: &Labels) {
-        if let Some(warning) = self.client.once().roster().await.ok().and_then(|all| no_readers_warning(&all, readers))
-        {
-            warn(&format!("{warning}; see {}", Hint::client("machines")));
-        }
-    }
+        Ok(keys)
+    })
 }

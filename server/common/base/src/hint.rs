@@ -93,7 +93,8 @@ impl fmt::Display for Hint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let flags = self.flags.iter().map(|(flag, value)| {
             let separator = if value.starts_with('-') { '=' } else { ' ' };
-            format!("--{flag}{separator}{}", quote(value))
+            // A switch has no value.
+            if value.is_empty() { format!("--{flag}") } else { format!("--{flag}{separator}{}", quote(value)) }
         });
         let mut words: Vec<_> = self.options.map(str::to_owned).into_iter().chain(flags).collect();
         match &self.operand {

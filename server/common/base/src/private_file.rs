@@ -1,8 +1,8 @@
 //! Files and directories with owner-only permissions, for secrets and data directories.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use rustix::process::{getegid, getgroups};
@@ -13,6 +13,7 @@ const FILE_MODE: u32 = 0o600;
 /// starting.
 const DIR_MODE: u32 = 0o700;
 const GROUP_OTHER_MASK: u32 = 0o077;
+const OTHER_MASK: u32 = 0o007;
 const GROUP_READ_WRITE: u32 = 0o060;
 /// The setgid bit and full group access.
 const SHARED_DIR_BITS: u32 = 0o2070;
@@ -84,9 +85,27 @@ pub fn is_exposed(path: &Path) -> io::Result<bool> {
     if file.mode() & GROUP_OTHER_MASK != GROUP_READ_WRITE {
         return Ok(file.mode() & GROUP_OTHER_MASK != 0);
     }
+    Ok(!belongs_to_volume(path, &file)?)
+}
+
+/// Removes the permissions of group and others, except those of a volume's group. Follows a symlink. Blocking.
+pub fn close(path: &Path) -> io::Result<()> {
+    let found = match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
+    let mask = if belongs_to_volume(path, &found)? { OTHER_MASK } else { GROUP_OTHER_MASK };
+    if found.mode() & mask == 0 {
+        Ok(())
+    } else {
+        fs::set_permissions(path, Permissions::from_mode(found.mode() & !mask))
+    }
+}
+
+fn belongs_to_volume(path: &Path, found: &Metadata) -> io::Result<bool> {
     let dir = fs::metadata(parent_dir(path))?;
-    let is_volume = dir.mode() & SHARED_DIR_BITS == SHARED_DIR_BITS && dir.gid() == file.gid();
-    Ok(!(is_volume && getgroups()?.into_iter().chain([getegid()]).any(|group| group.as_raw() == file.gid())))
+    let is_volume = dir.mode() & SHARED_DIR_BITS == SHARED_DIR_BITS && dir.gid() == found.gid();
+    Ok(is_volume && getgroups()?.into_iter().chain([getegid()]).any(|group| group.as_raw() == found.gid()))
 }
 
 #[cfg(test)]

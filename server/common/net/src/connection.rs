@@ -35,6 +35,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 use crate::connection::codec::Codec;
 use crate::connection::tls_session::Session;
 use crate::dial::{self, HostPort, Resolver};
+use crate::enclosure::Tether;
 use crate::pki::certificates::{LeafKind, Member};
 use crate::pki::clearance::Clearance;
 use crate::pki::credentials::{Credentials, ENROLMENT_ALPN, TlsContext};
@@ -69,15 +70,16 @@ pub struct Connection {
     stream: TcpStream,
     /// TLS state, if both ends are cluster members.
     session: Option<Arc<Session>>,
+    tether: Tether,
 }
 
 /// The read half of a connection.
 #[derive(Debug)]
-pub struct Input(OwnedReadHalf, Option<Arc<Session>>);
+pub struct Input(OwnedReadHalf, Option<Arc<Session>>, #[expect(dead_code, reason = "only held")] Tether);
 
 /// The write half of a connection. Dropping it shuts down the write direction.
 #[derive(Debug)]
-pub struct Output(OwnedWriteHalf, Option<Arc<Session>>);
+pub struct Output(OwnedWriteHalf, Option<Arc<Session>>, #[expect(dead_code, reason = "only held")] Tether);
 
 /// An inbound connection after the handshake.
 #[derive(Debug)]
@@ -96,7 +98,10 @@ impl Connection {
     pub async fn dial(to: &HostPort, resolver: &Resolver, credentials: &Credentials) -> io::Result<Self> {
         let limit = if to.addr().is_some() { DIAL_TIMEOUT } else { DIAL_NAME_TIMEOUT };
         let (stream, addr) = dial::connect(to, resolver, limit).await?;
-        let connection = Self::new(stream, addr);
+        let mut connection = Self::new(stream, addr);
+        if let Some(enclosure) = &credentials.enclosure {
+            connection.tether = enclosure.dialled(&connection.stream)?;
+        }
         let Some(tls_context) = credentials.tls_context() else { return Ok(connection) };
         let name = ServerName::try_from(LeafKind::Peer.name()).map_err(io::Error::other)?;
         let handshake = timeout(
@@ -129,7 +134,7 @@ impl Connection {
     fn new(stream: TcpStream, remote: SocketAddr) -> Self {
         // A failure only affects latency.
         drop(stream.set_nodelay(true));
-        Self { remote, stream, session: None }
+        Self { remote, stream, session: None, tether: None }
     }
 
     fn encrypted(
@@ -139,15 +144,25 @@ impl Connection {
         tls_context: &TlsContext,
     ) -> io::Result<Self> {
         let session = Session::new(tls, tls_context).map_err(io::Error::other)?;
-        Ok(Self { remote, stream, session: Some(Arc::new(session)) })
+        Ok(Self { remote, stream, session: Some(Arc::new(session)), tether: None })
     }
 
     /// Performs the server side of the TLS handshake, or none in an unauthenticated cluster. May be cancelled.
     ///
     /// # Errors
     /// Fails if only one end uses TLS or the client is not a member of this cluster.
-    pub async fn identify(self, credentials: &Credentials) -> io::Result<Arrival> {
+    pub async fn identify(mut self, credentials: &Credentials) -> io::Result<Arrival> {
         let first = self.first_byte().await;
+        if let Some(enclosure) = &credentials.enclosure {
+            match enclosure.accepted(&self.stream, self.remote) {
+                Ok(tether) => self.tether = tether,
+                Err(refusal) => {
+                    self.turn_away(first, refusal.to_string()).await;
+                    return Err(refusal);
+                }
+            }
+        }
+
         let encrypts = first == Some(TLS_HANDSHAKE_BYTE);
         let Some(tls_context) = credentials.tls_context() else {
             return if encrypts {
@@ -157,9 +172,8 @@ impl Connection {
             };
         };
         if !encrypts {
-            if first == Some(0) {
-                self.notify_unenrolled().await;
-            }
+            self.turn_away(first, "only cluster members may connect; enrol with `grapevine cluster join`".to_owned())
+                .await;
             return Err(io::Error::other("the remote end does not use TLS, which this cluster requires"));
         }
         let start = LazyConfigAcceptor::new(Acceptor::default(), self.stream)
@@ -192,11 +206,20 @@ impl Connection {
         self.session.as_ref().map_or(Ok(()), |session| session.check())
     }
 
-    /// Sends a peer or bridge without credentials a plaintext goodbye, so that it can report why it is refused.
-    async fn notify_unenrolled(&self) {
+    /// Drops an accepted connection that has ended before its first byte.
+    pub fn abandon(self, credentials: &Credentials) {
+        if let Some(enclosure) = &credentials.enclosure {
+            enclosure.forget(&self.stream, self.remote);
+        }
+    }
+
+    /// Sends a plaintext goodbye if the `first` byte is that of a peer or bridge, so that it can report why it is refused.
+    async fn turn_away(&self, first: Option<u8>, reason: String) {
+        if first != Some(0) {
+            return;
+        }
         // Closing with the hello unread would reset the connection, which can discard the goodbye.
         drop(self.stream.try_read(&mut [0; PEEK_BYTES]));
-        let reason = "only cluster members may connect; enrol with `grapevine cluster join`".to_owned();
         if let Ok(goodbye) = frame::encode(&PeerMessage::Goodbye { reason, leaving: false, others: Vec::new() }) {
             // Best effort.
             drop(write_all(&self.stream, &goodbye).await);
@@ -296,7 +319,7 @@ impl Connection {
 
     pub fn split(self) -> (Input, Output) {
         let (input, output) = self.stream.into_split();
-        (Input(input, self.session.clone()), Output(output, self.session))
+        (Input(input, self.session.clone(), self.tether.clone()), Output(output, self.session, self.tether))
     }
 }
 

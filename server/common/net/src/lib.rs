@@ -9,6 +9,7 @@
 
 pub mod connection;
 pub mod dial;
+pub mod enclosure;
 pub mod peer_client;
 pub mod pki;
 pub mod rate_limit;

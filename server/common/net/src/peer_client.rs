@@ -1,22 +1,27 @@
 //! A framed client connection to a peer, which the bridge uses to submit changes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use shared::gossip::affiliation::{listed_servers, server_of};
 use shared::wire::frame::{self, FrameError};
 use shared::wire::peer::{DURABLE, Feature, Hello, MAJOR, MINOR, Mismatch, PeerMessage, Purpose, SIGNATURES};
 use shared::wire::revocations::RevocationList;
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::update::FileUpdate;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::connection::codec::{Codec, Decoded};
 use crate::connection::{Connection, HELLO_TIMEOUT, WRITE_TIMEOUT};
 use crate::dial::{HostPort, Resolver};
 use crate::pki::certificates::Member;
 use crate::pki::credentials::{Credentials, FORGED_REVOCATIONS};
+
+/// How long the list of servers in a hello counts as current, and how long asking for a new one may take.
+const SERVERS_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
@@ -61,6 +66,10 @@ pub struct Link {
     /// Whether the peer persists the changes it accepts.
     pub durable: bool,
     supports_signatures: bool,
+    cluster: String,
+    /// The short IDs of the servers that the peer knew at `listed_at`. A cluster's peer lists none.
+    servers: BTreeSet<u64>,
+    listed_at: Instant,
     sent_revocations: Option<Arc<RevocationList>>,
     credentials: Credentials,
     connection: Connection,
@@ -84,6 +93,9 @@ impl Link {
             addr: connection.remote(),
             durable: false,
             supports_signatures: false,
+            cluster: cluster.to_owned(),
+            servers: BTreeSet::new(),
+            listed_at: Instant::now(),
             sent_revocations: None,
             credentials: credentials.clone(),
             connection,
@@ -108,8 +120,31 @@ impl Link {
         let theirs = check_hello(first, cluster, link.connection.member())?;
         link.durable = theirs.offers(DURABLE).is_some();
         link.supports_signatures = theirs.offers(SIGNATURES).is_some();
+        link.servers = listed_servers(&theirs);
         link.check_signature_support()?;
         Ok(link)
+    }
+
+    /// Returns whether the peer is known to belong to the fleet that `update` comes from, or can verify that itself.
+    pub fn knows_origin(&self, update: &FileUpdate) -> bool {
+        self.credentials.uses_tls() || server_of(update).is_none_or(|server| self.servers.contains(&server))
+    }
+
+    /// Returns whether the peer now knows the server of `update`, or still knows none. It then learns of that one.
+    pub async fn accepts_origin(&mut self, update: &FileUpdate) -> bool {
+        // Only a hello lists the servers, and one may have joined the overlay since.
+        if self.listed_at.elapsed() >= SERVERS_TIME {
+            let probe = timeout(SERVERS_TIME, Self::open(self.addr.into(), &self.credentials, &self.cluster)).await;
+            if let Ok(Ok(probe)) = probe {
+                self.servers = probe.servers;
+            }
+            self.listed_at = Instant::now();
+        }
+
+        if self.servers.is_empty() {
+            self.servers.extend(server_of(update));
+        }
+        self.knows_origin(update)
     }
 
     /// Submits an update, with its signature if the peer supports signatures.

@@ -32,6 +32,7 @@ use shared::wire::update::FileUpdate;
 use tokio::sync::watch;
 
 use crate::dial::HostPort;
+use crate::enclosure::Enclosure;
 use crate::pki::authority::{AdmissionError, Authority};
 use crate::pki::backup::BackupError;
 use crate::pki::certificates::LeafKind;
@@ -144,6 +145,7 @@ pub enum ClusterError {
 pub struct Cluster {
     name: ClusterName,
     member: Option<Arc<Member>>,
+    enclosure: Option<Arc<Enclosure>>,
 }
 
 #[derive(Debug)]
@@ -158,7 +160,17 @@ struct Member {
 impl Cluster {
     /// Creates an unauthenticated cluster, open to any peer that knows its name.
     pub fn open(name: ClusterName) -> Self {
-        Self { name, member: None }
+        Self { name, member: None, enclosure: None }
+    }
+
+    /// Lets an unauthenticated cluster be closed to other processes.
+    #[must_use]
+    pub fn enclosed(self) -> Self {
+        Self { enclosure: Some(Arc::default()), ..self }
+    }
+
+    pub fn enclosure(&self) -> Option<&Arc<Enclosure>> {
+        self.enclosure.as_ref()
     }
 
     /// Loads the membership from the data directory `dir`, or returns `None` if the machine is not enrolled. Blocking.
@@ -173,7 +185,7 @@ impl Cluster {
         let name = name.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty());
         let signatures = Arc::new(UpdateSignatures::new(admission.cluster.clone(), Arc::clone(&machine)));
         let member = Member { machine, signatures, role: admission.role, name, peers };
-        Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)) }))
+        Ok(Some(Self { name: admission.cluster, member: Some(Arc::new(member)), enclosure: None }))
     }
 
     /// Reloads the certificates from `dir` and returns whether the CA key changed. Open connections survive unless it
@@ -295,7 +307,8 @@ impl Cluster {
     /// # Errors
     /// Fails if the leaf certificate cannot be issued.
     pub fn credentials(&self, key: &Key, kind: LeafKind) -> Result<Credentials, CredentialsError> {
-        Credentials::new(key, kind, self.member.as_ref().map(|member| Arc::clone(&member.machine)))
+        let machine = self.member.as_ref().map(|member| Arc::clone(&member.machine));
+        Credentials::new(key, kind, machine, self.enclosure.clone())
     }
 
     /// Issues credentials with an ephemeral key, for one connection or process.

@@ -14,6 +14,12 @@ pub enum TreeError {
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("{} changed while it was being read; nothing was published", display(.0))]
     Changed(PathBuf),
+    #[error(
+        "--exclude {} matches some entries as written, and others as a list or a shell path; give each as a pattern from \
+         the root, such as /build",
+        printable(.0)
+    )]
+    Ambiguous(String),
     #[error("failed to write the archive")]
     Output(#[source] io::Error),
 }

@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use grapevine_base::name_filter::expand;
 use grapevine_base::text::unquote;
+use shared::format::printable;
 
 use crate::exclude::glob::Glob;
 
@@ -15,8 +16,8 @@ mod typed_path;
 /// A glob pattern. Without a slash it matches a name at any depth, and with one a path from the root. A trailing slash
 /// restricts it to directories.
 ///
-/// A pattern that matches nothing in that way is read as a shell user means it: commas and braces list alternatives,
-/// and a path may lead into the directory from outside.
+/// It is also read as a shell user means it: commas and braces list alternatives, and a path may lead into the
+/// directory from outside.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exclude {
     text: String,
@@ -30,6 +31,7 @@ impl FromStr for Exclude {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        refuse_foreign_syntax(text)?;
         let items = items(text)?;
         let is_list = !items.is_empty() && items.iter().all(|item| item.parse::<Glob>().is_ok());
         let literal = match text.parse() {
@@ -39,6 +41,25 @@ impl FromStr for Exclude {
         };
         Ok(Self { text: text.to_owned(), literal, items })
     }
+}
+
+/// Fails for a rule of another tool, which would match nothing here, and so publish what it was meant to exclude.
+fn refuse_foreign_syntax(rule: &str) -> Result<(), String> {
+    let words: Vec<_> = rule.split_whitespace().collect();
+    let tool = match words[..] {
+        [
+            "-" | "+" | "-/" | "+/" | "-!" | "-s" | "exclude" | "include" | "hide" | "merge" | "dir-merge" | ":-",
+            _,
+            ..,
+        ] => "rsync",
+        ["#include", _] => "Syncthing",
+        [first, ..] if ["(?i)", "(?d)"].iter().any(|flag| first.trim_start_matches('!').starts_with(flag)) => {
+            "Syncthing"
+        }
+        ["syntax:", "regexp" | "re"] => "Mercurial",
+        _ => return Ok(()),
+    };
+    Err(format!("\"{}\" has the syntax of {tool}; write the path alone, as in .gitignore", printable(rule.trim())))
 }
 
 fn items(text: &str) -> Result<Vec<String>, String> {
@@ -66,6 +87,8 @@ mod tests {
         ] {
             assert_eq!(text.parse::<Exclude>().unwrap().items, expected);
         }
-        assert!(["", "/", "!a", "a[", "a,b["].iter().all(|pattern| pattern.parse::<Exclude>().is_err()));
+        assert!(
+            ["", "/", "!a", "a[", "a,b[", "- a", "(?i)a"].iter().all(|pattern| pattern.parse::<Exclude>().is_err())
+        );
     }
 }

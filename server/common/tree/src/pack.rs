@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
-use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules, TRAILER};
+use shared::content::tree_index::Listed;
+use shared::wire::directory::{self, DirectoryError, Entry, Kind, Rules, TRAILER, published_mode};
 
 use crate::error::TreeError;
 use crate::exclude::Exclude;
@@ -30,6 +31,7 @@ pub struct Source {
     filter: Filter,
     contents: Arc<Contents>,
     warnings: Warnings,
+    omits_git: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -39,6 +41,7 @@ pub struct ScanOptions {
     pub exclude_from: Vec<PathBuf>,
     /// Whether each symlink is replaced by its target.
     pub follow_links: bool,
+    pub keeps_git: bool,
 }
 
 impl Source {
@@ -46,30 +49,26 @@ impl Source {
     /// `path` itself, once, so that a symlink swap cannot mix two trees.
     ///
     /// # Errors
-    /// Fails if an entry is unreadable, unsafe or beyond a limit, a file of exclusions is invalid, or a symlink to follow
-    /// is dangling or forms a cycle.
+    /// Fails if an entry is unreadable, unsafe or beyond a limit, an exclusion is invalid or ambiguous, or a symlink to
+    /// follow is dangling or forms a cycle.
     pub fn open(path: &Path, options: ScanOptions) -> Result<Self, TreeError> {
-        let ScanOptions { excludes, exclude_from, follow_links } = options;
+        let ScanOptions { excludes, exclude_from, follow_links, keeps_git } = options;
         let path = path.canonicalize().map_err(TreeError::io("read", path))?;
-        let mut filter = Filter::new(&path, excludes, &exclude_from)?;
-        let mut ambiguous = Vec::new();
-        // Each repetition leaves fewer patterns with several readings.
-        loop {
-            let mut warnings = Warnings::default();
-            let mut walk = Walk::new(&path, &filter, follow_links);
-            walk.warnings = Some(&mut warnings);
-            let (contents, hits) = walk.run()?;
-            warnings.unmatched = filter.unmatched(&hits).into();
-            warnings.ineffective = filter.ineffective().into();
-            warnings.strays = filter.strays(&hits).into();
-            let narrowed = filter.prefer_literals(&hits);
-            if narrowed.is_empty() {
-                warnings.ambiguous = ambiguous.into();
-                warnings.tracked = filter.tracked(&hits).into();
-                return Ok(Self { path, filter, contents: Arc::new(contents), warnings });
-            }
-            ambiguous.extend(narrowed);
+        let filter = Filter::new(&path, excludes, &exclude_from, keeps_git)?;
+
+        let mut warnings = Warnings::default();
+        let mut walk = Walk::new(&path, &filter, follow_links);
+        walk.warnings = Some(&mut warnings);
+        let (contents, hits) = walk.run()?;
+        if let Some(pattern) = filter.ambiguous(&hits) {
+            return Err(TreeError::Ambiguous(pattern.to_owned()));
         }
+
+        warnings.unmatched = filter.unmatched(&hits);
+        warnings.ineffective = filter.ineffective().into();
+        warnings.strays = filter.strays(&hits).into();
+        warnings.tracked = filter.tracked(&hits).into();
+        Ok(Self { path, filter, contents: Arc::new(contents), warnings, omits_git: hits.omits_git() })
     }
 
     /// Returns a few printable lines about what the publisher probably did not intend.
@@ -77,9 +76,44 @@ impl Source {
         self.warnings.lines()
     }
 
-    /// Lists the first entries that are usually private, such as `.git`.
-    pub fn private_entries(&self) -> Option<String> {
-        self.warnings.secrets.list()
+    /// Returns whether a `.git` that no exclusion matches was left out.
+    pub fn omits_git(&self) -> bool {
+        self.omits_git
+    }
+
+    pub fn unmatched_exclusions(&self) -> &[String] {
+        &self.warnings.unmatched
+    }
+
+    /// Returns whether the exclusions include a `.gitignore`, and another one ignores the entry at `path`.
+    pub fn is_ignored_by_git(&self, path: &[u8]) -> bool {
+        self.warnings.ignored.contains(path)
+    }
+
+    /// Returns whether `entry` is a symlink whose target depends on the directory's name or place, which a release does
+    /// not keep.
+    pub fn breaks_elsewhere(&self, entry: &Entry) -> bool {
+        warnings::breaks_elsewhere(entry, &self.path)
+    }
+
+    /// Returns the entries, also those of a file that holds a directory archive.
+    pub fn listed(&self) -> Result<Vec<Listed>, TreeError> {
+        if self.contents.is_archive || !self.is_directory() {
+            return Ok(self.contents.settled().collect());
+        }
+
+        let mut entries = Vec::new();
+        let archive = File::open(&self.path).map_err(TreeError::io("read", &self.path))?;
+        directory::read(archive, |entry, offset| {
+            entries.push(Listed {
+                entry: entry.clone(),
+                start: offset.saturating_sub(entry.header_bytes()),
+                offset,
+                stamp: None,
+            });
+            Ok::<_, TreeError>(())
+        })?;
+        Ok(entries)
     }
 
     /// Returns the number of bytes that [`Self::write`] writes.
@@ -192,9 +226,9 @@ impl<'a> Walk<'a> {
     fn entry(&mut self, location: &Path, path: Vec<u8>, found: &Metadata) -> Result<(), TreeError> {
         let (mode, kind) = if found.is_dir() {
             // New directories inherit setgid in shared workspaces, where it is not meant to be published.
-            (found.mode() & 0o1777, Kind::Directory)
+            (published_mode(found.mode() & 0o1777, true), Kind::Directory)
         } else if found.is_file() {
-            (found.mode() & 0o6777, Kind::File { size_bytes: found.len() })
+            (published_mode(found.mode() & 0o6777, false), Kind::File { size_bytes: found.len() })
         } else if found.is_symlink() {
             let target = fs::read_link(location).map_err(read_error(location))?;
             (0o777, Kind::Symlink { target: target.into_os_string().into_vec() })

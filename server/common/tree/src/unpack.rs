@@ -130,6 +130,13 @@ impl<'a> Plan<'a> {
         Ok(Self { content, base, listing, changed, cost, early_copies: Vec::new() })
     }
 
+    /// Removes the permissions of the group and of other users from every entry. Only for a plan without an earlier tree.
+    #[must_use]
+    pub fn owner_only(mut self) -> Self {
+        self.content.umask = 0o077;
+        self
+    }
+
     /// Supplies the files that the download of this plan's blob has begun.
     #[must_use]
     pub fn with_early_copies(self, early_copies: Vec<EarlyCopy>) -> Self {

@@ -60,6 +60,16 @@ pub enum ApiError {
     NoAccount(UserId),
     #[error("the role {0} does not permit this request, or the token is read-only")]
     NotAllowed(UserRole),
+    /// With the first part of the remedy.
+    #[error("without accounts, the API serves only its own machine; {0}pass --allow-unauthenticated to let anyone in")]
+    LocalOnly(&'static str),
+    #[error(
+        "tokens must not cross a network in clear, so the API refuses other machines; give the server --tls-self-signed or \
+         --tls-cert, name a proxy that has TLS in --trusted-proxy, or pass --allow-plain-http if a VPN encrypts the traffic"
+    )]
+    PlainHttp,
+    #[error("{0}")]
+    AccountsMissing(String),
     /// The `Host` or `Origin` header is not allowed.
     #[error("{0}")]
     ForeignCaller(String),
@@ -151,6 +161,9 @@ impl ApiError {
             Self::SomebodyElse(_) => (StatusCode::FORBIDDEN, "somebody-else", "Cannot act as another user"),
             Self::NoAccount(_) => (StatusCode::FORBIDDEN, "no-account", "Unknown user"),
             Self::NotAllowed(_) => (StatusCode::FORBIDDEN, "not-allowed", "Permission denied"),
+            Self::LocalOnly(_) => (StatusCode::FORBIDDEN, "local-only", "Only local clients are served"),
+            Self::PlainHttp => (StatusCode::FORBIDDEN, "plain-http", "HTTPS required"),
+            Self::AccountsMissing(_) => (StatusCode::FORBIDDEN, "accounts-missing", "Accounts are missing"),
             Self::ForeignCaller(_) => (StatusCode::FORBIDDEN, "foreign-caller", "Host or origin not allowed"),
             Self::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Not the owner"),
             Self::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),

@@ -2,7 +2,7 @@
 //! dashboard.
 //!
 //! 1. [`listener`] accepts a connection within the [`limits`].
-//! 2. [`middleware`] checks the request's origin, token and scope.
+//! 2. [`middleware`] checks the request's origin, source address, token and scope.
 //! 3. [`extract`] reads its parameters and body, and a handler in [`routes`] calls the store or the fleet. Every upload
 //!    passes through `publishing`.
 //! 4. [`error`] turns a failure into a status and problem details.
@@ -26,6 +26,7 @@ mod min_rate;
 pub mod monitor;
 pub mod notify;
 pub mod ops;
+mod output;
 pub mod peer_ui;
 mod prefetch;
 mod probe;
@@ -72,6 +73,7 @@ use crate::limits::Limits;
 use crate::metrics::requests::{self, RequestMetrics};
 use crate::middleware::auth::{self, Authenticator};
 use crate::middleware::cors::AllowedOrigin;
+use crate::middleware::exposure::{Allowances, Exposure};
 use crate::middleware::switches::{self, Switches};
 use crate::middleware::{base_path, cache, cors, origin_check};
 use crate::monitor::{Components, Monitor};
@@ -121,6 +123,7 @@ pub struct HttpConfig {
     base_path: BasePath,
     limits: Limits,
     uses_tls: bool,
+    allowances: Allowances,
     proxies: Proxies,
     no_experiments: bool,
     downloads: Option<PathBuf>,
@@ -137,6 +140,7 @@ impl HttpConfig {
             base_path: BasePath::default(),
             limits: Limits::default(),
             uses_tls: false,
+            allowances: Allowances::default(),
             proxies: Proxies::default(),
             no_experiments: false,
             downloads: None,
@@ -147,6 +151,11 @@ impl HttpConfig {
     #[must_use]
     pub fn encrypting(self, uses_tls: bool) -> Self {
         Self { uses_tls, ..self }
+    }
+
+    #[must_use]
+    pub fn allowing(self, allowances: Allowances) -> Self {
+        Self { allowances, ..self }
     }
 
     /// Sets the trusted reverse proxies.
@@ -232,7 +241,9 @@ pub fn router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> R
     if config.downloads.is_some() {
         description.merge(<downloads::Description as utoipa::OpenApi>::openapi());
     }
-    let authenticator = Authenticator::new(state.accounts.clone(), config.uses_tls, config.proxies.clone());
+    let peer_ports = state.swarm.cluster().enclosure().cloned();
+    let exposure = Exposure { config: config.clone(), monitor: Some(monitor.clone()), peer_ports };
+    let authenticator = Authenticator::new(state.accounts.clone(), exposure);
     let switches = Switches { hub: state.hub.clone(), no_experiments: config.no_experiments };
     let routes = routes
         .route_layer(from_fn_with_state(switches, switches::check))

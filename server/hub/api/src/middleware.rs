@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod base_path;
 pub(crate) mod cache;
 pub mod cors;
+pub mod exposure;
 pub mod origin_check;
 pub(crate) mod rights;
 pub(crate) mod scope;

@@ -22,6 +22,9 @@ pub use crate::metrics::host::Host;
 use crate::metrics::requests::RequestMetrics;
 use crate::metrics::verdicts::{Tally, TallyCache};
 use crate::metrics::{self, Snapshot, families};
+use crate::monitor::refusals::Refusals;
+
+mod refusals;
 
 /// The monitoring state of a process. It exists from startup, before the components do. Clones share state.
 #[derive(Debug, Clone)]
@@ -39,6 +42,7 @@ struct Inner {
     waiting: Mutex<Option<&'static str>>,
     /// The receivers of notifications whose latest request failed, by number.
     failing_receivers: Mutex<BTreeMap<usize, ActiveCondition>>,
+    refusals: Refusals,
 }
 
 /// The running components of a process.
@@ -69,6 +73,7 @@ impl Monitor {
             components: OnceLock::new(),
             waiting: Mutex::new(Some("starting")),
             failing_receivers: Mutex::default(),
+            refusals: Refusals::default(),
         }))
     }
 
@@ -93,8 +98,22 @@ impl Monitor {
             .insert(number, ActiveCondition { since_ms: earlier.map_or_else(clock::now_ms, |it| it.since_ms), detail });
     }
 
-    /// Returns the condition [`ConditionCode::NotificationsFailing`], if it is active.
-    pub(crate) fn receiver_failures(&self) -> Option<ActiveCondition> {
+    /// Raises `condition` until an hour has passed without another refusal.
+    pub fn note_refusal(&self, condition: ConditionCode, detail: String) {
+        self.0.refusals.note(condition, detail);
+    }
+
+    pub fn clear_refusal(&self, condition: ConditionCode) {
+        self.0.refusals.clear(condition);
+    }
+
+    /// Returns a server's active conditions that the event stream does not carry.
+    pub(crate) fn unstreamed(&self) -> Vec<(ConditionCode, ActiveCondition)> {
+        let receivers = self.receiver_failures().map(|active| (ConditionCode::NotificationsFailing, active));
+        receivers.into_iter().chain(self.0.refusals.active()).collect()
+    }
+
+    fn receiver_failures(&self) -> Option<ActiveCondition> {
         self.0.failing_receivers.lock().values().cloned().reduce(|all, next| ActiveCondition {
             since_ms: all.since_ms.min(next.since_ms),
             detail: format!("{}; {}", all.detail, next.detail),
@@ -113,9 +132,11 @@ impl Monitor {
             None => Health::default(),
             Some(Components::Server(state)) => {
                 let report = state.readiness().await;
-                let receivers = self.receiver_failures().map(|_| ConditionCode::NotificationsFailing);
-                let conditions = report.conditions.iter().map(|it| it.name.into()).chain(receivers).collect();
-                Health { reason: (!report.ready).then_some("uploads are refused"), conditions, server: Some(report) }
+                let unstreamed = self.unstreamed().into_iter().map(|(condition, _)| condition);
+                let conditions: BTreeSet<_> =
+                    report.conditions.iter().map(|it| it.name.into()).chain(unstreamed).collect();
+                let is_ready = report.ready && !conditions.contains(&ConditionCode::AccountsMissing);
+                Health { reason: (!is_ready).then_some("uploads are refused"), conditions, server: Some(report) }
             }
             Some(Components::Peer { hub, status, .. }) => Health {
                 conditions: active(hub).into_iter().chain(status.active_conditions()).collect(),

@@ -21,6 +21,7 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_base::timers::scaled;
 use grapevine_control::notify::News;
 use grapevine_control::notify::absence::{Absences, GRACE_MS};
+use grapevine_control::output::{health_without_output, message_without_output};
 use grapevine_control::wire::notification::{Backlogs, Notification, NotifyEvent};
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::Note;
@@ -222,13 +223,21 @@ impl Announcer {
         move |backlogs| messages.iter().for_each(|message| backlogs.push(receivers, message))
     }
 
-    fn describe(&self, news: News, names: Vec<String>, publisher: Option<String>) -> Notification {
+    fn describe(&self, mut news: News, names: Vec<String>, publisher: Option<String>) -> Notification {
         let page = match names.as_slice() {
             [name, others @ ..] if others.is_empty() || news.event.is_of_rollout() => page_of(name),
             _ => String::new(),
         };
-        let keys = names.iter().filter_map(|name| Some(name.parse::<QualifiedName>().ok()?.key()));
-        let services: BTreeSet<_> = keys.flat_map(|key| self.fleet.declared(key).names).collect();
+        let keys: Vec<_> = names.iter().filter_map(|name| Some(name.parse::<QualifiedName>().ok()?.key())).collect();
+        let services: BTreeSet<_> = keys.iter().flat_map(|key| self.fleet.declared(*key).names).collect();
+
+        // A receiver may read what every machine may.
+        if news.reason.is_some() && self.fleet.companions(&keys).iter().any(|artifact| artifact.has_readers) {
+            let replace =
+                if news.event == NotifyEvent::Unhealthy { health_without_output } else { message_without_output };
+            news.reason = news.reason.as_deref().map(replace);
+        }
+
         let url = format!("{}{page}", self.dashboard);
         news.describe(names, services.into_iter().collect(), publisher, url, clock::rfc3339(clock::now_ms()))
     }

@@ -29,9 +29,9 @@ use tracing::warn;
 
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
-use crate::headers::forwarded::Proxies;
 use crate::headers::pagination;
 use crate::middleware::auth::Authenticator;
+use crate::middleware::exposure::Exposure;
 use crate::routes::files::ListQuery;
 use crate::routes::ui::{self, Asset};
 use crate::routes::{download, health};
@@ -61,13 +61,9 @@ pub fn router(ui: PeerUi, config: HttpConfig, assets: &'static [Asset]) -> Route
         .route("/files", get(files))
         .route("/files/{id}", get(download))
         .route("/files/{id}/history", get(history));
-    finish_router(
-        routes.merge(ui::pages(assets)),
-        ui,
-        config,
-        Authenticator::new(AccountRegistry::none(), false, Proxies::default()),
-        Arc::default(),
-    )
+    let exposure = Exposure { config: config.clone(), monitor: None, peer_ports: None };
+    let authenticator = Authenticator::new(AccountRegistry::none(), exposure);
+    finish_router(routes.merge(ui::pages(assets)), ui, config, authenticator, Arc::default())
 }
 
 async fn me() -> Json<IdentityOut> {

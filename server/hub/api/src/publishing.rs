@@ -56,6 +56,12 @@ pub(crate) async fn commit(
 ) -> Result<(Outcome, Extension<Subject>), ApiError> {
     let fleet = state.swarm.fleet();
     let (request, former_set) = prepare(state, request).await?;
+    if let (Target::NewFile | Target::File(_), Content::Upload(new)) = (&request.target, &content)
+        && let Ok(name) = new.name.parse()
+    {
+        refuse_lookalike(state, &QualifiedName { owner: request.user.clone(), name }).await?;
+    }
+
     let asks_for_retry = match (&request.target, &content) {
         // An upload to a file by its ID is unchanged only if it is repeated.
         (Target::File(_), Content::Upload(_)) => false,
@@ -165,7 +171,9 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
         Target::File(file) => state.store.file(file.clone(), request.user.clone(), None).await,
         Target::Name { name, .. } => {
             wait_for_machines(state).await;
-            state.store.named(QualifiedName { owner: request.user.clone(), name: name.clone() }).await
+            let name = QualifiedName { owner: request.user.clone(), name: name.clone() };
+            refuse_lookalike(state, &name).await?;
+            state.store.named(name).await
         }
     };
     let fleet = state.swarm.fleet();
@@ -193,6 +201,25 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
         request.staging = staging;
     }
     Ok((request, set))
+}
+
+/// Refuses a new name that spells the `OWNER/NAME` of another artifact. The publisher means that one, and the new name
+/// would have none of its readers, and reach none of its machines.
+pub(crate) async fn refuse_lookalike(state: &AppState, own: &QualifiedName) -> Result<(), ApiError> {
+    let Ok(other) = own.name.as_str().parse::<QualifiedName>() else { return Ok(()) };
+    let is_known = async |name: &QualifiedName| match state.store.named(name.clone()).await {
+        Err(StoreError::NotFound) => Ok(!state.swarm.fleet().deployers(name).is_empty()),
+        found => found.map(|_file| true),
+    };
+    if is_known(own).await? || !is_known(&other).await? {
+        return Ok(());
+    }
+
+    let QualifiedName { owner, name } = &other;
+    Err(ApiError::Conflict(format!(
+        "{other} is an artifact of the user {owner}, and this would create {own} instead; publish it as {owner} under the \
+         name {name}, or choose another name"
+    )))
 }
 
 /// Refuses a request whose `if_changed_at` does not hold.

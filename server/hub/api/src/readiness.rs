@@ -45,6 +45,7 @@ impl AppState {
             machines: self.swarm.fleet().machine_counts(),
             refused_reports: self.swarm.fleet().refused_reports(),
             conditions,
+            more_conditions: Vec::new(),
             notifications_failing: None,
         }
     }

@@ -8,6 +8,7 @@
 //! 4. `standing` combines all of this into one machine's state for one version, which `delivery` describes for the API.
 
 mod background;
+pub mod companions;
 mod delivery;
 mod deployers;
 mod deployments;

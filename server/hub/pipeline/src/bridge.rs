@@ -4,7 +4,8 @@
 //! If the peer is slow, the change is hedged to a second peer and the first response wins. If the peer is down, the
 //! bridge holds its deliveries and tries the next one. Malformed messages are dead-lettered immediately.
 //!
-//! The bridge passes signatures on unchanged. The entry peer verifies them.
+//! The bridge passes signatures on unchanged. The entry peer verifies them. Outside a cluster, it returns the events of
+//! other fleets to the queue.
 //!
 //! ```text
 //! bridge -> peer   Hello{listen: None}, Submit{1}, Submit{2}, Submit{3}, Pong
@@ -24,6 +25,7 @@ use grapevine_net::peer_client::LinkError;
 use grapevine_net::pki::Cluster;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::credentials::{Credentials, CredentialsError};
+use grapevine_storage::store::Store;
 use shared::gossip::latency::RttEstimator;
 use shared::rng::Rng;
 use shared::wire::condition::Condition;
@@ -36,12 +38,14 @@ use tracing::{debug, info, warn};
 use uuid::Uuid;
 
 use crate::bridge::links::{HEDGE_DELAY, LinkEvent, LinkId, Links};
+use crate::bridge::origins::Strays;
 use crate::bridge::pending::{Forwarded, MessageKey, Pending};
 use crate::bridge::subscription::{Subscription, SubscriptionEvent};
 use crate::broker::{Broker, BrokerError, Delivery, PREFETCH};
 use crate::message_body;
 
 mod links;
+mod origins;
 mod pending;
 mod subscription;
 
@@ -68,6 +72,8 @@ pub struct BridgeConfig {
     /// Publishes the time after which extra consumers on the queue cannot be this bridge's own stale subscriptions.
     /// `None` while not subscribed.
     pub alone_from: watch::Sender<Option<Instant>>,
+    /// The catalogue of the server in whose process the bridge runs.
+    pub catalogue: Option<Store>,
 }
 
 impl BridgeConfig {
@@ -76,7 +82,8 @@ impl BridgeConfig {
     /// # Errors
     /// Fails if bridge credentials are unavailable.
     pub fn new(cluster: &Cluster, alone_from: watch::Sender<Option<Instant>>) -> Result<Self, CredentialsError> {
-        Ok(Self { cluster: cluster.name().to_string(), credentials: cluster.passing(LeafKind::Bridge)?, alone_from })
+        let credentials = cluster.passing(LeafKind::Bridge)?;
+        Ok(Self { cluster: cluster.name().to_string(), credentials, alone_from, catalogue: None })
     }
 }
 
@@ -92,6 +99,9 @@ pub async fn run<B: Broker>(
     let bridge = Bridge {
         links: Links::new(config.credentials, config.cluster, entries, Rng::from_seed(rng.any())),
         alone_from: config.alone_from,
+        catalogue: config.catalogue,
+        strays: Strays::default(),
+        stray_log: LogThrottle::default(),
         has_subscribed: false,
         disconnected_since: Some(Instant::now()),
         hub,
@@ -114,6 +124,9 @@ pub async fn run<B: Broker>(
 struct Bridge<B: Broker> {
     links: Links,
     alone_from: watch::Sender<Option<Instant>>,
+    catalogue: Option<Store>,
+    strays: Strays,
+    stray_log: LogThrottle,
     has_subscribed: bool,
     /// When the bridge lost its last link. `None` while connected, or once held deliveries have been requeued.
     disconnected_since: Option<Instant>,
@@ -206,12 +219,47 @@ impl<B: Broker> Bridge<B> {
     async fn submit(&mut self, request: u64, id: LinkId) {
         let Some(link) = self.links.get(id) else { return };
         let Some(pending) = self.pending.get_mut(&request) else { return };
+        pending.is_own = pending.is_own || origins::is_own(&pending.update, link, self.catalogue.as_ref()).await;
+        if !pending.is_own {
+            return self.hold_stray(request);
+        }
+
         pending.submitted(id, Instant::now());
         match link.submit(request, pending.update.clone(), pending.signature.clone(), pending.content_at).await {
             Ok(()) => {}
             // The message cannot be encoded, so another link would not help.
             Err(LinkError::Frame(error)) => self.give_up(request, explain(&error)).await,
             Err(error) => self.lose_link(id, &error),
+        }
+    }
+
+    fn hold_stray(&mut self, request: u64) {
+        let Some(Pending { tags, update, .. }) = self.pending.remove(&request) else { return };
+        self.strays.hold(tags, Instant::now());
+
+        let detail = format!(
+            "the queue has updates of the server {}, which the entry peer does not know, so the bridge returns them. Give \
+             each fleet its own --queue. If that server belongs to this fleet, start it with --peer",
+            update.origin.short()
+        );
+        if let Some(hub) = &self.hub {
+            hub.raise(Condition::QueueShared, detail);
+        } else if let Some(line) = self.stray_log.failed(&detail, Instant::now()) {
+            warn!("[Bridge] {line}");
+        }
+    }
+
+    async fn return_strays(&mut self, now: Instant) {
+        while let Some(tag) = self.strays.pop_due(now) {
+            if let Err(error) = self.source.requeue(tag).await {
+                self.lose_broker(&error);
+                self.source.lost(error);
+            }
+        }
+        if self.strays.have_ceased(now)
+            && let Some(hub) = &self.hub
+        {
+            hub.clear(Condition::QueueShared);
         }
     }
 
@@ -392,6 +440,7 @@ impl<B: Broker> Bridge<B> {
         }
         self.alone_from.send_replace(None);
         self.pending.values_mut().for_each(|pending| pending.tags.clear());
+        self.strays.forget();
         self.report_down(format!("broker unavailable: {reason}"));
     }
 
@@ -405,11 +454,13 @@ impl<B: Broker> Bridge<B> {
         let pending = self.pending.values().filter(|_| self.links.is_open());
         let due = pending.filter_map(|pending| pending.wake_at(hedge_delay)).min();
         let hold = self.disconnected_since.map(|since| since + HOLD_TIMEOUT);
-        due.into_iter().chain(hold).min()
+        due.into_iter().chain(hold).chain(self.strays.wake_at()).min()
     }
 
     async fn on_timer(&mut self) {
         let (now, hedge_delay) = (Instant::now(), self.hedge_delay());
+        self.return_strays(now).await;
+
         let timed_out: BTreeSet<LinkId> =
             self.pending.values().flat_map(|pending| pending.timed_out_links(now)).collect();
         for id in timed_out {
@@ -435,6 +486,7 @@ impl<B: Broker> Bridge<B> {
     /// kept, because they may exist nowhere else.
     async fn release_deliveries(&mut self) {
         self.source.close();
+        self.strays.forget();
         self.alone_from.send_replace(None);
         self.pending.retain(|_, pending| pending.tags.is_empty());
         self.clear_deferrals_if_done();

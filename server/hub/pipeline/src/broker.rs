@@ -147,6 +147,9 @@ pub trait Deliveries: Send {
     /// Acknowledges a delivery, so that the broker can discard the message.
     fn ack(&mut self, tag: u64) -> impl Future<Output = Result<(), BrokerError>> + Send;
 
+    /// Returns a message to the queue, for another consumer. That counts towards [`REDELIVERY_LIMIT`].
+    fn requeue(&mut self, tag: u64) -> impl Future<Output = Result<(), BrokerError>> + Send;
+
     /// Dead-letters a message that cannot be processed.
     fn reject(&mut self, tag: u64, reason: &str) -> impl Future<Output = Result<(), BrokerError>> + Send;
 }

@@ -100,6 +100,7 @@ pub async fn run<F>(
         other_consumers: 0,
         surplus_since: None,
         shared_at: None,
+        has_taken_changes: false,
         republisher,
         republish_failures: LogThrottle::default(),
     };
@@ -140,6 +141,7 @@ struct QueueMonitor {
     surplus_since: Option<Instant>,
     /// When such a consumer was last seen.
     shared_at: Option<Instant>,
+    has_taken_changes: bool,
     republisher: Republisher,
     republish_failures: LogThrottle,
 }
@@ -250,16 +252,19 @@ impl QueueMonitor {
         }
         let (taken, vanished) = (self.republisher.lost(Cause::Taken), self.republisher.lost(Cause::Vanished));
         let queue = self.broker.queue();
-        self.set_condition(
-            Condition::QueueShared,
-            (taken > 0).then(|| {
-                format!(
-                    "{taken} change(s) left the RabbitMQ queue {queue} without reaching this server's bridge \
-                     or a peer: another consumer took them or is holding them. If it is another server or a \
-                     bridge to other peers, give each its own --queue, then run `grapevine republish`"
-                )
-            }),
-        );
+        // The bridge raises the same condition for the changes of another fleet.
+        if std::mem::replace(&mut self.has_taken_changes, taken > 0) || taken > 0 {
+            self.set_condition(
+                Condition::QueueShared,
+                (taken > 0).then(|| {
+                    format!(
+                        "{taken} change(s) left the RabbitMQ queue {queue} without reaching this server's bridge \
+                         or a peer: another consumer took them or is holding them. If it is another server or a \
+                         bridge to other peers, give each its own --queue, then run `grapevine republish`"
+                    )
+                }),
+            );
+        }
         self.set_condition(
             Condition::ChangesVanished,
             (vanished > 0).then(|| {

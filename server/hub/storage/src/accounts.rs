@@ -33,6 +33,8 @@ use crate::database::SharedDb;
 
 pub const FILE: &str = "users.json";
 pub const LOCK: &str = "users.lock";
+/// An empty file, which records that the server has had accounts. Their loss then does not open the API.
+pub const MARKER: &str = "accounts-required";
 const ID_DIGITS: usize = 12;
 const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.
@@ -50,6 +52,16 @@ pub enum AccountsError {
     /// The accounts file is accessible to other local users, who could add an account for themselves.
     #[error("{0} is accessible to other users; run `chmod 600 {0}`")]
     Exposed(PathBuf),
+    #[error(
+        "this server has had accounts, but they are missing, so it refuses every request; restore {FILE} or the database, \
+         start again with `grapevine user add NAME --role admin`, or stop the server and run `grapevine user remove-all`"
+    )]
+    Missing,
+    #[error(
+        "a removed user had the name {0}, and a new one would get their files, shares and deployments; choose another \
+         name, or pass --reuse-name (`reuse_name` in the API)"
+    )]
+    Removed(UserId),
     #[error("user {0} does not exist")]
     NoUser(UserId),
     #[error(
@@ -134,6 +146,8 @@ struct Inner {
 struct Cache {
     file: Option<FileStamp>,
     accounts: Option<Arc<Accounts>>,
+    /// Whether there have been accounts, as far as this process has seen.
+    is_required: bool,
     /// Last recorded use of each token, in Unix milliseconds.
     last_used_ms: BTreeMap<String, u64>,
 }
@@ -166,21 +180,51 @@ impl AccountRegistry {
         Self(Arc::new(Inner { dir: None, shared: None, cache: Mutex::default() }))
     }
 
-    /// Returns the current accounts, or `None` if none were ever created and authentication is off.
+    /// Returns the current accounts, or `None` if authentication is off.
     ///
     /// # Errors
-    /// Fails if the accounts file is unreadable. The caller must then deny access.
+    /// Fails if the accounts are unreadable or have vanished. The caller must then deny access.
     pub fn now(&self) -> Result<Option<Arc<Accounts>>, AccountsError> {
-        if let Some(shared) = &self.0.shared {
-            return shared.accounts();
-        }
         let Some(dir) = &self.0.dir else { return Ok(None) };
+        let accounts = match &self.0.shared {
+            Some(shared) => shared.accounts()?,
+            None => self.read_file(dir)?,
+        };
+
+        let mut cache = self.0.cache.lock();
+        if accounts.is_none() {
+            return if cache.is_required || is_marked(dir) { Err(AccountsError::Missing) } else { Ok(None) };
+        }
+        // A full disk must not stop the server, and the next start tries again.
+        if !std::mem::replace(&mut cache.is_required, true)
+            && let Err(error) = mark(dir)
+        {
+            warn!(error = &error as &dyn std::error::Error, "failed to record that the server has accounts");
+        }
+        Ok(accounts)
+    }
+
+    /// Deletes all accounts and sessions, which turns authentication off. No server may be running. Blocking.
+    pub fn remove_all(&self) -> Result<(), AccountsError> {
+        if let Some(shared) = &self.0.shared {
+            shared.delete()?;
+        }
+        // The marker goes last, so that an interruption leaves the API closed.
+        for path in self.0.dir.iter().flat_map(|dir| [sessions::FILE, FILE, MARKER].map(|name| dir.join(name))) {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(AccountsError::File(path, error)),
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn read_file(&self, dir: &Path) -> Result<Option<Arc<Accounts>>, AccountsError> {
         let path = dir.join(FILE);
         let mut cache = self.0.cache.lock();
         let file = match FileStamp::of(&path) {
             Ok(stamp) => Some(stamp),
-            // Once accounts have been loaded, deleting the file must not disable authentication.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && cache.accounts.is_none() => return Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(AccountsError::File(path, error)),
         };
         if file != cache.file || cache.accounts.is_none() {
@@ -286,6 +330,20 @@ impl AccountRegistry {
     }
 }
 
+/// Returns whether the server in `dir` has had accounts.
+pub fn is_marked(dir: &Path) -> bool {
+    dir.join(MARKER).exists()
+}
+
+fn mark(dir: &Path) -> Result<(), AccountsError> {
+    let path = dir.join(MARKER);
+    if is_marked(dir) {
+        Ok(())
+    } else {
+        private_file::write(&path, b"").map_err(|error| AccountsError::File(path, error))
+    }
+}
+
 /// Verifies the token `text` and returns its ID and record.
 fn verify_token<'a>(accounts: &'a Accounts, text: &str) -> Option<(&'a str, &'a Token)> {
     let text = secret::extract(text, TOKEN_PREFIX)?;
@@ -323,13 +381,22 @@ fn read(path: &Path) -> Result<Option<Accounts>, AccountsError> {
 /// Adds a user and returns whether it is the first. Performs blocking I/O.
 ///
 /// # Errors
-/// Fails if the name is taken, the first user is not an admin, or the file cannot be updated.
-pub fn add_user(at: &(impl Location + ?Sized), user: &UserId, role: UserRole) -> Result<bool, AccountsError> {
+/// Fails if the name is taken, or was and `may_reuse` is not set, if the first user is not an admin, or if the file cannot
+/// be updated.
+pub fn add_user(
+    at: &(impl Location + ?Sized),
+    user: &UserId,
+    role: UserRole,
+    may_reuse: bool,
+) -> Result<bool, AccountsError> {
     let user = user.clone();
     at.change(move |accounts| {
         let is_first = accounts.users.is_empty();
         if accounts.users.contains_key(&user) {
             return Err(AccountsError::Taken(user.clone()));
+        }
+        if accounts.removed.remove(&user) && !may_reuse {
+            return Err(AccountsError::Removed(user.clone()));
         }
         if is_first && role != UserRole::Admin {
             return Err(AccountsError::FirstAdmin);
@@ -366,6 +433,7 @@ pub fn remove_user(at: &(impl Location + ?Sized), user: &UserId) -> Result<(), A
         accounts.users.remove(&user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
         ensure_admin_remains(accounts, &user)?;
         accounts.tokens.retain(|_, token| token.user != user);
+        accounts.removed.insert(user);
         Ok(())
     })
 }
@@ -443,6 +511,7 @@ fn change_file<T>(
     let changed = change(&mut accounts)?;
     let text = serde_json::to_vec_pretty(&accounts).map_err(|error| AccountsError::Damaged(path.clone(), error))?;
     private_file::write(&path, &text).map_err(failed(&path))?;
+    mark(dir)?;
     Ok(changed)
 }
 
@@ -459,8 +528,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let registry = AccountRegistry::at(dir.path());
         assert!(registry.now().unwrap().is_none(), "a new data directory must have no accounts");
-        assert!(add_user(dir.path(), &user("ann"), UserRole::Admin).unwrap());
-        assert!(!add_user(dir.path(), &user("bob"), UserRole::User).unwrap());
+        assert!(add_user(dir.path(), &user("ann"), UserRole::Admin, false).unwrap());
+        assert!(!add_user(dir.path(), &user("bob"), UserRole::User, false).unwrap());
         let create = |name, lifetime| create_token(dir.path(), &user(name), false, lifetime, Vec::new()).unwrap();
         let (anns, bobs) = (create("ann", None), create("bob", Some(Duration::from_hours(1))));
         let name = |token: &str| registry.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
@@ -480,7 +549,7 @@ mod tests {
         assert_eq!(name(&bobs), None);
         assert!(matches!(remove_user(dir.path(), &user("ann")), Err(AccountsError::LastAdmin(_))));
         assert!(matches!(change_role(dir.path(), &user("ann"), UserRole::User), Err(AccountsError::LastAdmin(_))));
-        add_user(dir.path(), &user("eve"), UserRole::Viewer).unwrap();
+        add_user(dir.path(), &user("eve"), UserRole::Viewer, false).unwrap();
         change_role(dir.path(), &user("eve"), UserRole::Admin).unwrap();
         change_role(dir.path(), &user("ann"), UserRole::User).unwrap();
         assert_eq!(registry.vouched_for(user("ann")).unwrap().role, UserRole::User);

@@ -20,6 +20,7 @@ use crate::hook::failure::HookFailure;
 use crate::hook::orphan::Marker;
 use crate::hook::output_tail::OutputTail;
 
+pub mod environment;
 pub mod executable;
 pub(crate) mod failure;
 pub(crate) mod orphan;
@@ -29,19 +30,6 @@ mod output_tail;
 const NOT_FOUND_STATUS: i32 = 127;
 /// Time for a killed process to end.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Variables that hold this process's secrets. With `NOTIFY_SOCKET`, `systemctl` and daemons would also report to
-/// systemd in this service's name.
-const PRIVATE_VARIABLES: [&str; 8] = [
-    "GRAPEVINE_INVITATION",
-    "GRAPEVINE_CLUSTER_INVITATION",
-    "GRAPEVINE_CLUSTER_RECOVERY_KEY",
-    "GRAPEVINE_AMQP_URL",
-    "GRAPEVINE_NOTIFY",
-    "GRAPEVINE_DATABASE_URL",
-    "GRAPEVINE_BLOB_URL",
-    "NOTIFY_SOCKET",
-];
-
 /// A program to run for each exported version.
 #[derive(Debug, Clone)]
 pub struct Hook {
@@ -166,7 +154,7 @@ impl Hook {
     }
 
     async fn spawn(&self, step: Option<Step>, mut command: Command, details: &HookArgs) -> Result<Child, HookFailure> {
-        for name in PRIVATE_VARIABLES {
+        for name in environment::withheld() {
             command.env_remove(name);
         }
         command.envs(details.variables()).process_group(0);

@@ -215,7 +215,7 @@ mod slow {
         let (fleet, saved) = (Fleet::open(1, &[]), tempfile::tempdir().unwrap());
         fleet.upload("song.txt", b"la la").await;
         let alice = "alice".parse().unwrap();
-        add_user(fleet.server.dir(), &alice, UserRole::Admin).unwrap();
+        add_user(fleet.server.dir(), &alice, UserRole::Admin, false).unwrap();
         let token = create_token(fleet.server.dir(), &alice, true, None, Vec::new()).unwrap();
         let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
         browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();

@@ -48,12 +48,17 @@ mod slow {
             workspace.write(&format!("source/{path}"), "new");
         }
         browser.select_file("[data-testid='publish-input-folder']", &workspace.path("source")).await;
-        for warning in ["usually private: .env, .git.", "those of v1 are kept", "not executable: .env, .git/HEAD."] {
+        browser.wait_for_text("publish", "app has no readers, so every machine would get .env").await;
+        check_appearance(&browser, "publish-secret").await;
+        browser.click("[data-testid='publish-public']").await;
+        browser.click_button("Preview").await;
+        for warning in [".git", "those of v1 are kept", "not executable: .env."] {
             browser.wait_for_text("publish-warnings", warning).await;
         }
         check_appearance(&browser, "publish-warnings").await;
         browser.click_button("Publish now").await;
         wait_for_content(&workspace.path("app/live/enabled/app"), "new").await;
+        assert!(workspace.path("app/live/.env").exists() && !workspace.path("app/live/.git").exists());
         let mode = |path| fs::metadata(workspace.path("app/live").join(path)).unwrap().permissions().mode() & 0o777;
         assert_eq!(modes.map(|(path, _)| (path, mode(path))), modes);
 
@@ -71,7 +76,7 @@ mod slow {
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
         browser.wait_for_text("link-help", "cluster invite").await;
         drop_paths(&browser, &[&workspace.path("tls.pem")]).await;
-        browser.wait_for_text("publish-warnings", "tls.pem contains a private key").await;
+        browser.wait_for_text("publish", "every machine would get tls.pem (a private key)").await;
 
         enter(&browser, "#publish-name", "web/tls").await;
         browser.click_button("Preview").await;

@@ -36,7 +36,7 @@ fn pasted_invitation_and_token_are_accepted() {
     cluster_command(dir.path(), &["join", &pasted(&invite(&fleet))]);
 
     let data = fleet.server.dir();
-    add_user(data, &ann, UserRole::Admin).unwrap();
+    add_user(data, &ann, UserRole::Admin, false).unwrap();
     let token = pasted(&format!("Bearer {}", create_token(data, &ann, false, None, Vec::new()).unwrap()));
     save_as_utf16(&data.join("users.json"));
     let is_accepted = || Process::start(&["machines", "--url", &fleet.url, "--token", &token]).wait().success();

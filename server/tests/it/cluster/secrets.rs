@@ -28,7 +28,7 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
     let dir = tempfile::tempdir().unwrap();
     pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let ann = "ann".parse().unwrap();
-    add_user(dir.path(), &ann, UserRole::Admin).unwrap();
+    add_user(dir.path(), &ann, UserRole::Admin, false).unwrap();
     let token = create_token(dir.path(), &ann, false, None, Vec::new()).unwrap();
     let mut fleet = Fleet::start(dir, false, 1, &["--log-format", "json"]);
     let data = fleet.server.dir().to_owned();

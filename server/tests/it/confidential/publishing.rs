@@ -1,8 +1,8 @@
-//! What the server refuses, and what the client warns about.
+//! What the server refuses, and what the client keeps to itself.
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use grapevine_testbed::client::{Outcome, Workspace};
+use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::eventually;
 use shared::wire::rest::FileOut;
@@ -61,46 +61,6 @@ async fn promotion_never_widens_the_readers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn push_warns_about_a_private_key_that_the_whole_cluster_gets() {
-    let warns = |workspace: &Workspace, args: &str| workspace.expect(0, args).stderr.contains("private key");
-    let cluster = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&cluster);
-    workspace.write("tls/key.pem", KEY);
-    assert!(warns(&workspace, "push tls --dry-run"));
-    assert!(warns(&workspace, "push tls"));
-    assert!(warns(&workspace, "push tls/key.pem"));
-    assert!(!warns(&workspace, "push tls --name secret --readers role=db"));
-    workspace.write("tls/other.pem", KEY);
-    assert!(!warns(&workspace, "push tls --name secret"));
-
-    let open = Fleet::open(0, &[]);
-    let workspace = Workspace::new(&open);
-    workspace.write("key.pem", KEY);
-    assert!(!warns(&workspace, "push key.pem"));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn empty_readers_never_publish_a_key() {
-    let fleet = Fleet::cluster(0, &[]);
-    let workspace = Workspace::new(&fleet);
-    let push = |args: &str, status| {
-        let outcome = Outcome::from(workspace.command(args).env("GRAPEVINE_PUSH_READERS", "").output().unwrap());
-        assert_eq!(outcome.status, Some(status), "{outcome:?}");
-        outcome.stderr
-    };
-    workspace.write("tls/large", vec![1; 2 << 20]);
-    assert!(push("push tls", 0).contains("GRAPEVINE_PUSH_READERS is empty, so every machine can read tls"));
-    workspace.write("tls/key.pem", KEY);
-    assert!(!push("push tls --name secret --readers role=db", 0).contains("is empty"));
-    assert!(push("push tls --name secret", 0).contains("secret keeps its readers: role=db"));
-    // By now, the cache knows the key's file.
-    assert!(push("push tls", 2).contains("private key"));
-    workspace.write("empty.toml", "[push]\nreaders = []");
-    workspace.refuses("push tls/key.pem --config empty.toml", "`readers` in empty.toml is empty");
-    assert_eq!(workspace.json::<Vec<FileOut>>("history tls").len(), 1);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn client_keeps_a_secret_out_of_logs_and_from_other_users() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
@@ -114,7 +74,11 @@ async fn client_keeps_a_secret_out_of_logs_and_from_other_users() {
         assert!(diff.lines().count() == 2 && !diff.contains("password"), "{diff}");
     }
     workspace.run("pull key copy");
-    assert_eq!(workspace.path("copy").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    workspace.write("tls/key", "password=3\n");
+    workspace.run("push tls --readers role=db");
+    workspace.run("pull tls folder");
+    let mode = |path| workspace.path(path).metadata().unwrap().permissions().mode() & 0o777;
+    assert_eq!(["copy", "folder", "folder/key"].map(mode), [0o600, 0o700, 0o600]);
 }
 
 mod slow {

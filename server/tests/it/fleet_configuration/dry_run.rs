@@ -83,7 +83,7 @@ async fn several_names_make_one_json_document() {
     workspace.write("shop/page", "one");
     workspace.write("env", "A=1");
 
-    let report: Value = workspace.json("push shop --with shop.env=env --dry-run");
+    let report: Value = workspace.json("push shop --with shop.env=env --public --dry-run");
     assert_eq!(json!([report["name"], report["added"], report["with"][0]["name"]]), json!(["shop", 1, "shop.env"]));
     assert_eq!(report.get("fleet"), None);
     workspace.refuses("push shop --with shop.env=absent --dry-run --json", "absent");

@@ -12,21 +12,21 @@ use shared::wire::rest::FileOut;
 fn directory_round_trips_without_its_excluded_entries() {
     let fleet = Fleet::cluster(0, &[]);
     let workspace = Workspace::new(&fleet);
-    for name in ["site/bin/run.sh", "site/.env", "site/.git/config", "site/logs/a.log"] {
+    for name in ["site/bin/run.sh", "site/.htaccess", "site/.git/config", "site/logs/a.log"] {
         workspace.write(name, name);
     }
     fs::set_permissions(workspace.path("site/bin/run.sh"), Permissions::from_mode(0o750)).unwrap();
     symlink("bin/run.sh", workspace.path("site/start")).unwrap();
-    let push = "push site/ --exclude .git --exclude *.log";
+    let push = "push site/ --exclude *.log";
     assert!(workspace.run(push).starts_with("site v1: published a directory of "));
     assert_eq!(workspace.run(push), "site v1: unchanged\n");
 
     assert_eq!(workspace.run("pull site copy"), "site v1: saved as copy\n");
-    assert_eq!([workspace.read("copy/start"), workspace.read("copy/.env")], ["site/bin/run.sh", "site/.env"]);
+    assert_eq!([workspace.read("copy/start"), workspace.read("copy/.htaccess")], ["site/bin/run.sh", "site/.htaccess"]);
     assert_eq!(workspace.path("copy/start").metadata().unwrap().permissions().mode() & 0o777, 0o750);
     assert!(!workspace.path("copy/.git").exists() && workspace.path("copy/logs").read_dir().unwrap().count() == 0);
-    workspace.refuses("push site/.env --name site", "site is a directory; pass --allow-kind-change");
-    workspace.run("push site/.env --name single");
+    workspace.refuses("push site/.htaccess --name site", "site is a directory; pass --allow-kind-change");
+    workspace.run("push site/.htaccess --name single");
     workspace.refuses("push site --name single", "single is a file");
     workspace.run("push site --name single --allow-kind-change");
     workspace.refuses("pull site", "not an empty directory");
@@ -34,7 +34,7 @@ fn directory_round_trips_without_its_excluded_entries() {
     fs::set_permissions(workspace.path("empty"), Permissions::from_mode(0o700)).unwrap();
     workspace.run("pull site empty");
     assert_eq!(workspace.path("empty").metadata().unwrap().permissions().mode() & 0o777, 0o700);
-    assert_eq!(workspace.read("empty/.env"), "site/.env");
+    assert_eq!(workspace.read("empty/.htaccess"), "site/.htaccess");
     assert_eq!(workspace.path("").read_dir().unwrap().count(), 3, "no temporary file remains");
 }
 

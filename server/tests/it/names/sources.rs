@@ -33,8 +33,9 @@ impl Site {
         Self { fleet, workspace }
     }
 
+    /// These tests show which entries the exclusions leave, so a secret among them must not stop the push.
     fn push(&self, flags: &[&str]) -> Command {
-        let mut command = self.workspace.command("push site --json");
+        let mut command = self.workspace.command("push site --public --json");
         command.args(flags);
         command
     }
@@ -47,7 +48,7 @@ impl Site {
         let entries: Vec<EntryOut> = self.fleet.get(&format!("/files/{}/entries", report.published.file.id)).await;
         let is_omitted =
             |file: &&str| !entries.iter().any(|entry| entry.path == *file && entry.kind == EntryKind::File);
-        (files.iter().copied().filter(is_omitted).collect(), other_warnings(&outcome).map(|it| it + "\n").collect())
+        (files.iter().copied().filter(is_omitted).collect(), outcome.stderr)
     }
 
     fn link(&self, path: &str, target: &str) {
@@ -55,22 +56,8 @@ impl Site {
     }
 
     fn warnings(&self, args: &str) -> Vec<String> {
-        other_warnings(&self.workspace.expect(0, args)).collect()
+        self.workspace.expect(0, args).stderr.lines().map(str::to_owned).collect()
     }
-}
-
-/// Omits the warning about the `.env` of [`FILES`], which has its own test.
-fn other_warnings(outcome: &Outcome) -> impl Iterator<Item = String> {
-    outcome.stderr.lines().filter(|line| !line.contains("usually private")).map(str::to_owned)
-}
-
-#[tokio::test]
-async fn entries_that_are_usually_private_are_named() {
-    let site = Site::new(&[".env.local", ".git/HEAD", ".github/a", "app/.env", "index.html"]);
-    let warnings = |args| site.workspace.expect(0, args).stderr;
-    assert!(warnings("push site").contains("usually private: .env.local, .git, app/.env; every machine"));
-    assert!(warnings("push site/app/.env").contains("usually private: .env;"));
-    assert!(!warnings("push site --exclude .env*,.git").contains("usually private"));
 }
 
 #[tokio::test]
@@ -137,13 +124,18 @@ async fn exclusions_work_as_a_shell_user_types_them() {
 }
 
 #[tokio::test]
-async fn pattern_that_matches_as_written_keeps_that_meaning() {
+async fn pattern_with_two_meanings_is_refused() {
     let files = ["a", "a,b", "local.py", "site/local.py", "{{name}}"];
     let site = Site::new(&files);
-    for (pattern, is_ambiguous) in [("a,b", true), ("site/local.py", true), ("{{name}}", false)] {
-        let (omitted, warning) = site.omitted(&mut site.push(&["--exclude", pattern]), &files).await;
-        assert_eq!(omitted, [pattern]);
-        assert_eq!(warning.contains(&format!("shell paths: {pattern};")), is_ambiguous, "{warning}");
+    for pattern in ["a,b", "site/local.py"] {
+        site.workspace
+            .refuses(&format!("push site --exclude {pattern}"), "matches some entries as written, and others");
+    }
+    for (pattern, expected) in [("/site/local.py", "site/local.py"), ("{{name}}", "{{name}}")] {
+        assert_eq!(
+            site.omitted(&mut site.push(&["--exclude", pattern]), &files).await,
+            (vec![expected], String::new())
+        );
     }
 }
 
@@ -159,14 +151,18 @@ async fn exclude_from_follows_gitignore_rules_in_any_encoding() {
         assert_eq!(result, (vec![".env", "node_modules/a/b.js", "tls.key"], String::new()));
     }
     site.workspace.write("ignored", "absent");
-    assert!(site.warnings("push site --exclude-from ignored")[0].contains("nothing: --exclude-from ignored"));
-    site.workspace.write("ignored", "a\n[z-a]");
-    site.workspace.refuses("push site --exclude-from ignored", "ignored: line 2");
+    assert!(site.warnings("push site --public --exclude-from ignored")[0].contains("nothing: --exclude-from ignored"));
+    for rule in ["[z-a]", "- tls.key", "+ index.html", "(?i)TLS.key"] {
+        site.workspace.write("ignored", format!("a\n{rule}"));
+        site.workspace.refuses("push site --exclude-from ignored", "ignored: line 2");
+    }
+    site.workspace.write("site/.gitignore", "- tls.key");
+    site.workspace.run("push site --exclude-from site/.gitignore");
     site.workspace.refuses("push site --exclude-from absent", "failed to read the exclusions in absent");
 }
 
 #[test]
-fn links_are_kept_with_a_warning_or_followed() {
+fn new_links_that_leave_the_directory_must_be_kept_or_followed() {
     let site = Site::new(&["config.json"]);
     site.workspace.write("blobs/1f2e", "weights");
     for shard in 0..20 {
@@ -174,8 +170,14 @@ fn links_are_kept_with_a_warning_or_followed() {
     }
     site.link("site/alias", "config.json");
     site.link("site/store", "../blobs");
-    let [warning] = site.warnings("push site").try_into().unwrap();
-    assert!(warning.contains("model-02 -> ../blobs/1f2e and 18 more; pass --follow-links"), "{warning}");
+    site.workspace
+        .refuses("push site", "model-02 -> ../blobs/1f2e and 18 more. Nothing was published; pass --follow-links");
+    assert_eq!(site.warnings("push site --keep-links"), [""; 0]);
+    site.workspace.write("site/config.json", "changed");
+    assert_eq!(site.warnings("push site"), [""; 0]);
+    site.link("site/own", site.workspace.path("site/config.json").to_str().unwrap());
+    site.workspace.refuses("push site", "dead on the machines: own -> /");
+    fs::remove_file(site.workspace.path("site/own")).unwrap();
     site.workspace.run("pull site kept");
     assert_eq!(site.workspace.path("kept/store").read_link().unwrap(), Path::new("../blobs"));
 
@@ -185,7 +187,7 @@ fn links_are_kept_with_a_warning_or_followed() {
     fs::remove_dir_all(site.workspace.path("blobs")).unwrap();
     site.workspace.run("pull site followed");
     let contents = ["model-19", "store/1f2e", "alias"].map(|path| site.workspace.read(&format!("followed/{path}")));
-    assert_eq!(contents, ["weights", "weights", "config.json"]);
+    assert_eq!(contents, ["weights", "weights", "changed"]);
 }
 
 #[test]
@@ -199,18 +201,17 @@ fn dead_links_are_reported_and_cycles_are_not_followed() {
         site.workspace.refuses("push site --follow-links", reason);
         site.workspace.refuses("push site --follow-links", "\"dir/link\"");
         site.workspace.run("push site --follow-links --exclude link");
-        assert_eq!(site.warnings("push site").is_empty(), target == "..", "{target}");
+        assert_eq!(site.warnings("push site --keep-links").is_empty(), target.starts_with(".."), "{target}");
         fs::remove_file(site.workspace.path("site/dir/link")).unwrap();
     }
 }
 
 #[test]
-fn private_and_world_writable_entries_are_reported() {
+fn private_entries_are_reported() {
     let site = Site::new(&["page"]);
     for (root, page, expected) in [
         (0o700, 0o600, Some("only their owner can read: . (0700), page (0600);")),
         (0o744, 0o644, Some("only their owner can read: . (0744);")),
-        (0o755, 0o666, Some("every user of a machine can change: page (0666);")),
         (0o750, 0o640, None),
     ] {
         fs::set_permissions(site.workspace.path("site"), Permissions::from_mode(root)).unwrap();
@@ -218,10 +219,20 @@ fn private_and_world_writable_entries_are_reported() {
         let warnings = site.warnings("push site");
         assert_eq!(warnings.len(), usize::from(expected.is_some()), "{warnings:?}");
         assert!(expected.is_none_or(|text| warnings[0].contains(text)), "{warnings:?}");
-        let warnings = site.warnings("push site/page");
-        assert_eq!(warnings.len(), usize::from(page == 0o600), "{warnings:?}");
-        assert!(warnings.iter().all(|warning| warning.contains("site/page (0600)")), "{warnings:?}");
     }
+}
+
+#[test]
+fn other_users_may_write_only_to_sticky_directories() {
+    let site = Site::new(&["page", "tmp/note"]);
+    let paths = ["", "page", "tmp"];
+    for (path, mode) in paths.into_iter().zip([0o777, 0o666, 0o1777]) {
+        fs::set_permissions(site.workspace.path("site").join(path), Permissions::from_mode(mode)).unwrap();
+    }
+    assert_eq!(site.warnings("push site"), [""; 0]);
+    site.workspace.run("pull site copy");
+    let mode = |path| site.workspace.path("copy").join(path).metadata().unwrap().permissions().mode() & 0o7777;
+    assert_eq!(paths.map(mode), [0o775, 0o664, 0o1777]);
 }
 
 #[tokio::test]
@@ -231,14 +242,12 @@ async fn gitignore_above_the_directory_applies_from_its_own() {
     site.workspace.write("site/.gitignore", "local.ini");
     for (name, omitted) in [(".gitignore", ".env"), ("rules", "vendor/jquery.js")] {
         site.workspace.write(name, "*/.env\n!/.env\n/vendor\nIcon\r\r\n");
-        let (found, warning) = site.omitted(&mut site.push(&["--exclude-from", name]), &files).await;
-        assert_eq!(found, [omitted]);
-        assert_eq!(warning.contains("another .gitignore: local.ini;"), name == ".gitignore", "{warning}");
+        assert_eq!(site.omitted(&mut site.push(&["--exclude-from", name]), &files).await.0, [omitted]);
     }
 }
 
 #[test]
-fn gitignore_files_that_git_would_read_differently_cause_warnings() {
+fn gitignore_files_that_git_would_read_differently_are_reported() {
     let site = Site::new(&[".env", "app.js", "logs/today", "static/main.js"]);
     for (path, text) in [
         (".git/HEAD", ""),
@@ -248,8 +257,8 @@ fn gitignore_files_that_git_would_read_differently_cause_warnings() {
     ] {
         site.workspace.write(path, text);
     }
-    let warnings = site.warnings("push site --exclude-from site/.gitignore");
-    assert!(matches!(&warnings[..], [only] if only.contains("another .gitignore: .env, logs/today;")), "{warnings:?}");
+    site.workspace.refuses("push site --exclude-from site/.gitignore", "logs/today (which another .gitignore ignores)");
+    site.workspace.run("push site --public");
     let warnings = site.warnings("push site --exclude-from site/logs/.gitignore");
     assert!(matches!(&warnings[..], [only] if only.contains("unlike in git: site/logs/.gitignore;")), "{warnings:?}");
     site.workspace.write(".gitignore", "*.{pem,key}\n./.env\nlogs");

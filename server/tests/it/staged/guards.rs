@@ -44,7 +44,7 @@ async fn shared_file_edited_by_rename_in_a_trial_survives_the_abort() {
     let fleet = Fleet::cluster(0, &[]);
     let web = Web::start_sharing(&fleet, 1, "1m", PAUSE_AFTER_CANARY, &[".env"]).await;
     web.workspace.write("site/.env", "old password");
-    web.push("good", " --now --wait 1m", 0);
+    web.push("good", " --public --now --wait 1m", 0);
     web.push("new", "", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     web.edit_by_rename("new password");
@@ -89,7 +89,7 @@ mod slow {
             let fleet = Fleet::cluster(0, &[]);
             let web = Web::start_sharing(&fleet, 1, "1m", policy, &[".env"]).await;
             web.workspace.write("site/.env", "old password");
-            web.push("good", " --wait 1m", 0);
+            web.push("good", " --public --wait 1m", 0);
             web.edit_by_rename("new password");
             web.push("new", " --wait 1m", 0);
             assert_eq!(web.read_shared(".env"), ["new password"; 2], "{policy:?}");

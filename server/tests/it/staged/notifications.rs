@@ -78,7 +78,7 @@ pub(crate) async fn outages_outlast_a_restart(hosts: &mut [Fleet], receiver: &Re
     };
     let mut machines = [start("web-1").await, start("web-2").await];
     workspace.run("push page --name shop --wait 1m");
-    workspace.run("push page --name shop.env --wait 1m");
+    workspace.run("push page --name shop.env --public --wait 1m");
 
     (0..100).for_each(|_| receiver.refuse(StatusCode::SERVICE_UNAVAILABLE));
     machines.iter_mut().for_each(Node::kill);

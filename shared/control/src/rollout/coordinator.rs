@@ -7,6 +7,7 @@ use shared::ids::PeerId;
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::zone::Zone;
 
+use crate::output::message_without_output;
 pub use crate::rollout::trial::Absence;
 use crate::wire::policy::Policy;
 use crate::wire::rollout::{Pause, Pulse, Rollout, StagesState, State, Trial, TrialState};
@@ -386,6 +387,7 @@ impl Rollout {
     /// Returns the event that announces the current state and stage.
     pub fn event(&self) -> ReleaseEvent {
         let (state, reason) = self.summary();
+        let reason = reason.as_deref().map(message_without_output);
         ReleaseEvent::Rollout { state, stage: self.stage_number(), stages: self.policy.stages.len(), reason }
     }
 

@@ -24,6 +24,14 @@ pub enum ConditionCode {
     OtherFleet,
     /// Two servers publish a deployed name.
     NameConflict,
+    /// The API has no accounts, and so refuses clients on other machines.
+    ApiLocalOnly,
+    /// The API has no TLS, and so refuses clients on other machines.
+    ApiUnencrypted,
+    /// The server has had accounts, but cannot find them.
+    AccountsMissing,
+    /// The server has accounts but no cluster, and has refused a peer or bridge of another process.
+    PeerPortsClosed,
 }
 
 impl ConditionCode {
@@ -38,6 +46,10 @@ impl ConditionCode {
             Self::NotificationsFailing,
             Self::OtherFleet,
             Self::NameConflict,
+            Self::ApiLocalOnly,
+            Self::ApiUnencrypted,
+            Self::AccountsMissing,
+            Self::PeerPortsClosed,
         ];
         Condition::ALL.into_iter().map(Self::Streamed).chain(later)
     }
@@ -55,11 +67,30 @@ impl ConditionCode {
             Self::NotificationsFailing => "notifications_failing",
             Self::OtherFleet => "other_fleet",
             Self::NameConflict => "deployment_name_conflict",
+            Self::ApiLocalOnly => "api_local_only",
+            Self::ApiUnencrypted => "api_unencrypted",
+            Self::AccountsMissing => "accounts_missing",
+            Self::PeerPortsClosed => "peer_ports_closed",
         }
     }
 
     pub fn severity(self) -> Severity {
-        if let Self::Streamed(condition) = self { condition.severity() } else { Severity::Warning }
+        match self {
+            Self::Streamed(condition) => condition.severity(),
+            Self::ApiLocalOnly => Severity::Info,
+            Self::AccountsMissing => Severity::Critical,
+            Self::UnknownName
+            | Self::Drift
+            | Self::Unhealthy
+            | Self::SharedPath
+            | Self::Linked
+            | Self::ConfigInvalid
+            | Self::NotificationsFailing
+            | Self::OtherFleet
+            | Self::NameConflict
+            | Self::ApiUnencrypted
+            | Self::PeerPortsClosed => Severity::Warning,
+        }
     }
 
     /// Returns the path and fragment of this condition's section in the troubleshooting page.

@@ -1,7 +1,7 @@
 //! The responses to `GET /ready`.
 //!
-//! A client of Grapevine 0.7.0 cannot parse `conditions` if it has a name that it does not know, so later conditions have fields of
-//! their own.
+//! A client of Grapevine 0.7.0 cannot parse `conditions` if it has a name that it does not know, so later conditions are in
+//! `more_conditions`.
 
 use serde::{Deserialize, Serialize};
 use shared::wire::condition::Severity;
@@ -42,13 +42,19 @@ pub struct ReadyOut {
     pub refused_reports: u64,
     /// Active health problems.
     pub conditions: Vec<ConditionOut>,
-    /// The condition of that name. Omitted unless it is active.
+    /// The active health problems that the event stream does not carry.
+    #[serde(default)]
+    pub more_conditions: Vec<UnstreamedCondition>,
+    /// Repeats the condition of that name. Omitted unless it is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub notifications_failing: Option<ReceiverCondition>,
+    pub notifications_failing: Option<UnstreamedCondition>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ReceiverCondition {
+#[schema(as = ReceiverCondition)]
+pub struct UnstreamedCondition {
+    #[serde(default)]
+    pub name: String,
     pub detail: String,
     /// RFC 3339.
     pub since: String,

@@ -14,7 +14,6 @@ use crate::format::{self, counted};
 use crate::model::{Model, has_roster, is_isolated, is_unhealthy};
 
 pub(crate) const DEAD_LETTERS: &str = "Dead letters in the outbox";
-pub(crate) const NOTIFICATIONS_FAILING: &str = "Notifications failing";
 
 /// The status line at the top of the dashboard.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +33,8 @@ pub struct Attention {
     pub conditions: usize,
     /// Whether the names already account for the failures and the drift that machines report.
     pub covers_reports: bool,
-    pub are_notifications_failing: bool,
+    /// The titles of the server's conditions.
+    pub of_server: Vec<(String, Severity)>,
 }
 
 /// A problem of a peer that the event stream shows.
@@ -72,7 +72,7 @@ impl Default for Attention {
             machines: Vec::new(),
             conditions: 0,
             covers_reports: false,
-            are_notifications_failing: false,
+            of_server: Vec::new(),
         }
     }
 }
@@ -95,12 +95,13 @@ impl Headline {
     /// Returns the length of the list of problems.
     pub fn count_problems(model: &Model) -> usize {
         let Some(overview) = model.overview() else { return 0 };
-        let Attention { names, machines, conditions, are_notifications_failing, .. } = &model.attention;
+        let Attention { names, machines, conditions, of_server, .. } = &model.attention;
         let has_dead_letters = model.outbox().is_some_and(|outbox| outbox.set_aside > 0);
-        let of_server = [outage(model, overview).is_some(), has_dead_letters, *are_notifications_failing];
+        let of_pipeline = [outage(model, overview).is_some(), has_dead_letters];
         let troubles = statuses(model, overview);
 
-        of_server.into_iter().filter(|applies| *applies).count()
+        of_pipeline.into_iter().filter(|applies| *applies).count()
+            + of_server.len()
             + overview.conditions.keys().filter(|condition| !is_about_machines(**condition)).count()
             + Trouble::ALL.into_iter().filter(|kind| troubles.iter().any(|(_, trouble)| trouble == kind)).count()
             + names.iter().flatten().chain(machines).count()
@@ -125,14 +126,15 @@ impl Headline {
             (model.attention.covers_reports || unavailable.is_some()) && is_about_machines(condition)
         };
         let conditions = overview.conditions.keys().copied().filter(|condition| !is_explained(*condition));
-        let condition = conditions.min_by_key(|condition| Reverse(condition.severity()));
+        let conditions = conditions.map(|condition| (capitalised(&condition.to_string()), condition.severity()));
+        let condition =
+            conditions.chain(model.attention.of_server.clone()).min_by_key(|(_, severity)| Reverse(*severity));
         // Advice must not push a failure out of the line.
-        let has_failure = names.is_some() || unavailable.is_some() || model.attention.are_notifications_failing;
-        let condition = condition.filter(|condition| condition.severity() > Severity::Info || !has_failure);
+        let has_failure = names.is_some() || unavailable.is_some();
+        let condition = condition.filter(|(_, severity)| *severity > Severity::Info || !has_failure);
         let server = outage(model, overview)
             .or_else(|| model.outbox().filter(|outbox| outbox.set_aside > 0).map(|_| DEAD_LETTERS.to_owned()))
-            .or_else(|| condition.map(|condition| capitalised(&condition.to_string())))
-            .or_else(|| model.attention.are_notifications_failing.then(|| NOTIFICATIONS_FAILING.to_owned()));
+            .or_else(|| condition.map(|(title, _)| title));
         let counts = if model.is_unlinked() {
             "Not linked to any machines".to_owned()
         } else if has_roster(overview) {
@@ -359,7 +361,10 @@ mod tests {
         let expected = alarm("2 machines are failing, 1 offline, 1 stopped · 3 of 5 machines online · 1 file");
         assert_eq!(Headline::of(&fleet.model), expected);
         let attention = Attention { names: Some(vec![String::new(); 2]), covers_reports: true, ..Attention::default() };
-        fleet.model.set_attention(Attention { are_notifications_failing: true, ..attention });
+        fleet.model.set_attention(Attention {
+            of_server: vec![("Notifications failing".to_owned(), Severity::Warning)],
+            ..attention
+        });
         let problems = "Notifications failing · 2 artifacts need attention · 1 machine is offline, 1 stopped";
         assert_eq!(Headline::parts(&fleet.model).unwrap().0, problems);
     }

@@ -1,4 +1,4 @@
-//! Finds out what publishing would do, and warns where `grapevine push` does.
+//! Finds out what publishing would do, and refuses or warns where `grapevine push` does.
 
 use std::rc::Rc;
 
@@ -7,13 +7,13 @@ use dashboard::archive::Remarks;
 use dashboard::format::counted;
 use dashboard::releases::{describe_policy, named};
 use dashboard::views;
-use grapevine_control::publish_rules::{former_readers_warning, no_readers_warning, private_key_warning};
+use grapevine_control::publish_rules::{former_readers_warning, no_readers_warning};
+use grapevine_control::secrets::{self, Reason, Secret, has_secret_name};
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::releases::DiffOut;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::UserId;
-use shared::wire::directory::is_private;
 use shared::wire::labels::Labels;
 use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;
@@ -26,6 +26,9 @@ use crate::rest;
 use crate::rest::files::LARGEST_PAGE;
 use crate::rest::upload::Terms;
 use crate::session::Session;
+
+/// The dialog's label for `push --public`.
+pub(super) const PUBLIC: &str = "Let every machine have what looks like a secret";
 
 #[derive(Clone)]
 pub(super) struct Review {
@@ -45,6 +48,7 @@ impl Review {
         session: Session,
         name: &str,
         readers: &str,
+        is_public: bool,
         source: &Source,
         progress: Progress,
     ) -> Result<Self, RestError> {
@@ -64,24 +68,30 @@ impl Review {
         let names =
             |is_held| reading.clone().filter(|it| it.hold.is_some() == is_held).map(|it| it.name.clone()).collect();
         let [machines, held] = [false, true].map(names);
-        let file = match source {
-            Source::Version(_) => None,
-            Source::File(file) => Some(file.clone()),
+
+        let (file, secrets) = match source {
+            Source::Version(_) => (None, Vec::new()),
+            Source::File(file) if latest.is_some() => (Some(file.clone()), Vec::new()),
+            Source::File(file) => (Some(file.clone()), Vec::from_iter(folder::secret(file, name).await?)),
             Source::Folder(folder) => {
                 let entries = entries(owner, latest.as_ref()).await?;
-                let (archive, remarks) = Rc::clone(folder).pack(entries, progress).await.map_err(RestError::File)?;
+                let (archive, mut remarks) =
+                    Rc::clone(folder).pack(entries, progress).await.map_err(RestError::File)?;
                 warnings.extend(folder_warnings(&remarks, latest.as_ref())?);
-                Some(archive)
+                if latest.is_none() && has_secret_name(&folder.name()) {
+                    remarks.secrets.push(Secret { path: folder.name(), reason: Reason::Name });
+                }
+                (Some(archive), remarks.secrets)
             }
         };
+        if readers.is_none() && !is_public && !secrets.is_empty() {
+            let may_have_readers = latest.is_none() && session.in_cluster.get_untracked() != Some(false);
+            let choices = if may_have_readers { "Remove that, enter readers," } else { "Remove that," };
+            return Err(refusal(&format!("{}. {choices} or select \"{PUBLIC}\"", secrets::describe(name, &secrets))));
+        }
+
         let mut upload = None;
         if let Some(file) = file {
-            let may_be_in_cluster = session.in_cluster.get_untracked() != Some(false);
-            if readers.is_none() && may_be_in_cluster && folder::has_private_key(file.clone()).await? {
-                warnings.insert(0, private_key_warning(name, "", "readers"));
-            } else if readers.is_none() && is_private(&file.name()) {
-                warnings.insert(0, format!("{} is usually private, and every machine can read this name", file.name()));
-            }
             upload = Some((file.clone(), rest::releases::preview(owner, name, &file, &terms).await?));
         }
         let supersedes = release.as_ref().and_then(|release| Some(release.open_stages()?.content_hash.clone()));
@@ -139,7 +149,7 @@ async fn entries(owner: &UserId, latest: Option<&FileOut>) -> Result<Vec<EntryOu
 
 /// Fails if a symlink would break, because Chromium's folder chooser omits the directories that symlinks point to.
 fn folder_warnings(remarks: &Remarks, latest: Option<&FileOut>) -> Result<Vec<String>, RestError> {
-    let Remarks { kept, new, private, removed, broken } = remarks;
+    let Remarks { kept, new, omits_git, removed, broken, .. } = remarks;
     if !broken.is_empty() {
         let problem = format!("these symlinks would break: {}", named(broken));
         return Err(refusal(&format!("{problem}. The browser may have left out their targets; use grapevine push")));
@@ -150,7 +160,7 @@ fn folder_warnings(remarks: &Remarks, latest: Option<&FileOut>) -> Result<Vec<St
     );
     let about = |paths: &[String], sentence: &str| (!paths.is_empty()).then(|| format!("{sentence}: {}", named(paths)));
     let warnings = [
-        about(private, "This adds entries that are usually private"),
+        omits_git.then(|| "This leaves out .git. Only grapevine push --keep-git publishes it".to_owned()),
         about(removed, "This removes directories. The browser can leave out one that a new symlink points to"),
         Some(format!("The browser cannot read modes or symlinks, so {outcome}, use grapevine push")),
         about(kept, "Kept symlinks and directories without files"),

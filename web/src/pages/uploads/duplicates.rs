@@ -2,8 +2,8 @@
 
 use dashboard::api::RestError;
 use dashboard::model::upload::UploadPhase;
+use grapevine_control::secrets::has_secret_name;
 use leptos::prelude::*;
-use shared::wire::directory::is_private;
 use shared::wire::rest::FileOut;
 
 use super::{Job, Uploads, next_version};
@@ -40,7 +40,7 @@ impl Uploads {
         let Some((id, job)) = next else { return };
         self.is_checking_name.set_value(true);
         tasks::spawn(async move {
-            let found = look_up(&job, self.session().in_cluster.get_untracked() != Some(false)).await;
+            let found = look_up(&job).await;
             self.is_checking_name.set_value(false);
             if !job.phase.with_untracked(UploadPhase::is_over) {
                 match found {
@@ -83,15 +83,16 @@ impl Uploads {
     }
 }
 
-async fn look_up(job: &Job, in_cluster: bool) -> Result<Lookup, RestError> {
+async fn look_up(job: &Job) -> Result<Lookup, RestError> {
     /// Unprocessable Content: not every file name is a valid name.
     const INVALID: u16 = 422;
     let is_deployed = match rest::fleet::deployers::<serde::de::IgnoredAny>(&job.user, &job.name).await {
         Err(RestError::Refused { status: INVALID, .. }) => false,
         machines => !machines?.is_empty(),
     };
-    let is_sensitive =
-        is_deployed || is_private(&job.name) || (in_cluster && folder::has_private_key(job.file.clone()).await?);
+    // A folder's entries have been searched one by one.
+    let is_secret = job.folder.is_none() && folder::secret(&job.file, &job.name).await?.is_some();
+    let is_sensitive = is_deployed || is_secret || has_secret_name(&job.name);
     let named = async || rest::files::find_named(&job.user, &job.name).await;
     Ok(match &job.target {
         // Of several files with one name, machines deploy only the one to which the name refers.

@@ -30,8 +30,14 @@ struct Staging {
 }
 
 /// Creates `destination` atomically, or fills it if it is an empty directory, whose owner and mode then stay.
-pub(super) fn unpack(archive: &File, destination: &Path, stop: &CancellationToken) -> Result<(), PublishError> {
+pub(super) fn unpack(
+    archive: &File,
+    destination: &Path,
+    is_confidential: bool,
+    stop: &CancellationToken,
+) -> Result<(), PublishError> {
     let plan = Plan::new(archive, "".as_ref(), None, Attributes::default());
+    let plan = plan.map(|plan| if is_confidential { plan.owner_only() } else { plan });
     check_stop(stop, destination)?;
     let plan = plan?;
     let exists = destination.symlink_metadata().is_ok();

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use crate::connection::tls_session::Session;
 use crate::connection::{Connection, WRITE_TIMEOUT, encrypt_if_tls, write_all};
+use crate::enclosure::Tether;
 use crate::pki::certificates::Member;
 use crate::pki::clearance::Clearance;
 
@@ -24,13 +25,14 @@ const PIECE_BYTES: u64 = 128 * 1024;
 
 /// A connection being moved from one Tokio runtime to another.
 #[derive(Debug)]
-pub struct Detached(std::net::TcpStream, Option<Arc<Session>>);
+pub struct Detached(std::net::TcpStream, Option<Arc<Session>>, Tether);
 
 /// A blob transfer connection. Supports concurrent reading and writing.
 #[derive(Debug)]
 pub struct Bulk {
     stream: TcpStream,
     session: Option<Arc<Session>>,
+    _tether: Tether,
 }
 
 impl Connection {
@@ -39,7 +41,7 @@ impl Connection {
     /// # Errors
     /// Fails if the socket cannot be deregistered.
     pub fn detach(self) -> io::Result<Detached> {
-        Ok(Detached(self.stream.into_std()?, self.session))
+        Ok(Detached(self.stream.into_std()?, self.session, self.tether))
     }
 }
 
@@ -49,7 +51,7 @@ impl Detached {
     /// # Errors
     /// Fails if the socket cannot be registered.
     pub fn attach(self) -> io::Result<Bulk> {
-        Ok(Bulk { stream: TcpStream::from_std(self.0)?, session: self.1 })
+        Ok(Bulk { stream: TcpStream::from_std(self.0)?, session: self.1, _tether: self.2 })
     }
 }
 

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::dial::HostPort;
+use crate::enclosure::Enclosure;
 use crate::pki::authority::Authority;
 use crate::pki::certificates::{self, LeafKind, Member};
 use crate::pki::receipt_signer;
@@ -110,6 +111,7 @@ struct MachineTls {
 pub struct Credentials {
     peer: PeerId,
     leaf: Option<Arc<Leaf>>,
+    pub(crate) enclosure: Option<Arc<Enclosure>>,
 }
 
 /// The identity of one peer or bridge on an enrolled machine.
@@ -326,14 +328,19 @@ impl Credentials {
     }
 
     /// Creates credentials for `key`, with a leaf certificate if `machine` is given.
-    pub(super) fn new(key: &Key, kind: LeafKind, machine: Option<Arc<Machine>>) -> Result<Self, CredentialsError> {
+    pub(super) fn new(
+        key: &Key,
+        kind: LeafKind,
+        machine: Option<Arc<Machine>>,
+        enclosure: Option<Arc<Enclosure>>,
+    ) -> Result<Self, CredentialsError> {
         let leaf = machine.map(|machine| Leaf::new(key, kind, machine)).transpose()?;
-        Ok(Self { peer: key.peer(), leaf: leaf.map(Arc::new) })
+        Ok(Self { peer: key.peer(), leaf: leaf.map(Arc::new), enclosure })
     }
 
     /// Creates credentials without certificates, for an unauthenticated cluster.
     pub fn of_nobody(peer: PeerId) -> Self {
-        Self { peer, leaf: None }
+        Self { peer, leaf: None, enclosure: None }
     }
 
     pub fn peer(&self) -> PeerId {

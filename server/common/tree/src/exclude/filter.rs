@@ -7,6 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use shared::wire::directory::GIT_DIR;
+
 use crate::error::TreeError;
 use crate::exclude::gitignore::RuleFile;
 use crate::exclude::glob::Glob;
@@ -18,6 +20,7 @@ pub(crate) struct Filter {
     patterns: Vec<Readings>,
     /// Those that apply from a deeper directory come first.
     files: Vec<RuleFile>,
+    keeps_git: bool,
 }
 
 /// The ways to read one [`Exclude`].
@@ -45,21 +48,34 @@ enum Rule {
     File(usize),
     /// A nested `.gitignore`, outside its directory.
     Stray(usize),
+    /// The rule for `.git`, where no other has matched.
+    Git,
+}
+
+impl Hits {
+    pub(crate) fn omits_git(&self) -> bool {
+        self.0.contains(&Rule::Git)
+    }
 }
 
 impl Filter {
-    /// Starts with every reading of each pattern. `root` must be canonical.
-    pub(crate) fn new(root: &Path, excludes: Vec<Exclude>, files: &[PathBuf]) -> Result<Self, TreeError> {
+    /// `root` must be canonical.
+    pub(crate) fn new(
+        root: &Path,
+        excludes: Vec<Exclude>,
+        files: &[PathBuf],
+        keeps_git: bool,
+    ) -> Result<Self, TreeError> {
         let mut files = files.iter().map(|file| RuleFile::read(file, root)).collect::<Result<Vec<_>, _>>()?;
         files.sort_by_key(|file| Reverse(file.base.as_os_str().len()));
         let patterns = excludes.into_iter().map(|exclude| Readings::new(exclude, root)).collect();
-        Ok(Self { root: root.to_owned(), patterns, files })
+        Ok(Self { root: root.to_owned(), patterns, files, keeps_git })
     }
 
     /// Returns the top of the repository, if any file is read as git does.
     pub(crate) fn git_base(&self) -> Option<&Path> {
         let highest = &*self.files.iter().rfind(|file| file.follows_git)?.base;
-        Some(highest.ancestors().find(|dir| dir.join(".git").exists()).unwrap_or(highest))
+        Some(highest.ancestors().find(|dir| dir.join(GIT_DIR).exists()).unwrap_or(highest))
     }
 
     /// Returns whether the entry at `path` is excluded, and adds every rule that matches it to `hits`.
@@ -90,23 +106,22 @@ impl Filter {
             }
             has_git_decided |= file.follows_git && verdict.is_some();
         }
+        if matched.is_empty() && !self.keeps_git && text.rsplit('/').next() == Some(GIT_DIR) {
+            matched.push(Rule::Git);
+        }
+
         let is_excluded = !matched.is_empty();
         hits.0.extend(matched);
         is_excluded
     }
 
-    /// Restricts the patterns that matched literally to that reading. Returns those that exclude less as a result.
-    pub(crate) fn prefer_literals(&mut self, hits: &Hits) -> Vec<String> {
-        let mut ambiguous = Vec::new();
-        for (pattern, readings) in self.patterns.iter_mut().enumerate() {
-            if hits.0.contains(&Rule::Literal { pattern }) {
-                let items = std::mem::take(&mut readings.items);
-                if (0..items.len()).any(|item| hits.0.contains(&Rule::Item { pattern, item })) {
-                    ambiguous.push(readings.text.clone());
-                }
-            }
-        }
-        ambiguous
+    /// Returns a pattern that has matched some entries as written, and others in another reading.
+    pub(crate) fn ambiguous(&self, hits: &Hits) -> Option<&str> {
+        let pattern = hits.0.iter().find_map(|rule| match *rule {
+            Rule::Item { pattern, .. } if hits.0.contains(&Rule::Literal { pattern }) => Some(pattern),
+            _ => None,
+        })?;
+        Some(&self.patterns.get(pattern)?.text)
     }
 
     /// Returns the patterns and files that excluded nothing.

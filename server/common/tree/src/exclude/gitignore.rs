@@ -12,7 +12,7 @@ use grapevine_base::name_filter::{expand, next_token};
 use grapevine_base::text;
 
 use crate::error::TreeError;
-use crate::exclude::typed_path;
+use crate::exclude::{refuse_foreign_syntax, typed_path};
 
 pub(crate) const GITIGNORE: &str = ".gitignore";
 
@@ -43,12 +43,19 @@ impl RuleFile {
         let mut ineffective = Vec::new();
         let mut rules = Vec::new();
         let lines = (1_u64..).zip(text.strip_suffix('\r').unwrap_or(&text).split(end));
-        for (number, line) in lines.filter(|(_, line)| !line.starts_with('#')) {
+        for (number, line) in lines {
+            let invalid = |reason| failed(io::Error::other(format!("line {number}: {reason}")));
+            if !file.ends_with(GITIGNORE) {
+                refuse_foreign_syntax(line).map_err(invalid)?;
+            }
+
+            if line.starts_with('#') {
+                continue;
+            }
             if follows_git {
                 ineffective.extend((has_alternatives(line) || line.starts_with("./")).then(|| line.to_owned()));
                 rules.push(line.to_owned());
             } else {
-                let invalid = |reason| failed(io::Error::other(format!("line {number}: {reason}")));
                 let alternatives = alternatives(line).map_err(invalid)?;
                 rules.extend(alternatives.iter().flat_map(|rule| readings(rule, &dir, root)));
             }
@@ -172,5 +179,20 @@ mod tests {
         for rule in ["*.{key,pem", "*.key,pem}", "[z-a]"] {
             assert!(read(rule).is_err(), "{rule}");
         }
+    }
+
+    #[test]
+    fn only_a_gitignore_may_have_rules_in_the_syntax_of_other_tools() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        for rule in ["- /secrets.yml", "+ keep", " -\tdumps/", "exclude a", "(?i)a", "!(?i)a", "(?d)a", "#include more"]
+        {
+            let error = grapevine_base::error_chain::explain(&read(&format!("*.log\r\n{rule}\r\n")).unwrap_err());
+            assert!(error.contains("line 2: ") && error.contains("has the syntax of"), "{error}");
+
+            std::fs::write(root.join(GITIGNORE), rule).unwrap();
+            RuleFile::read(&root.join(GITIGNORE), &root).unwrap();
+        }
+        read("-draft\n+x\nexclude\n# - a list\n#include these later\n").unwrap();
     }
 }

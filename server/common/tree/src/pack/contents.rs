@@ -77,16 +77,18 @@ impl Contents {
         let waits = self.items.iter().filter_map(|item| item.settled?.duration_since(now).ok());
         #[expect(clippy::disallowed_methods, reason = "packing blocks anyway")]
         std::thread::sleep(waits.filter(|wait| *wait <= TIME_RESOLUTION).max().unwrap_or_default());
-        let now = SystemTime::now();
         let mut listing = Listing::default();
-        for item in &self.items {
-            if item.settled.is_none_or(|settled| settled > now) {
-                listing.push(&Listed { stamp: None, ..item.listed.clone() });
-            } else {
-                listing.push(&item.listed);
-            }
-        }
+        self.settled().for_each(|listed| listing.push(&listed));
         listing
+    }
+
+    /// Returns the entries. Only the files that cannot change unnoticed from now on have a stamp.
+    pub(super) fn settled(&self) -> impl Iterator<Item = Listed> {
+        let now = SystemTime::now();
+        self.items.iter().map(move |Item { listed, settled, .. }| {
+            let is_settled = settled.is_some_and(|settled| settled <= now);
+            Listed { stamp: if is_settled { listed.stamp } else { None }, ..listed.clone() }
+        })
     }
 
     /// Returns the parts of the content that have not changed since `earlier` was made.

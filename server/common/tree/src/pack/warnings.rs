@@ -1,33 +1,30 @@
 //! Finds what a publisher probably did not intend: dead links, odd permissions and exclusions without effect.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path};
 
 use shared::format::printable;
-use shared::wire::directory::{Entry, Kind, is_private};
+use shared::wire::directory::{Entry, Kind};
 
 use crate::exclude::filter::{Filter, Hits};
 use crate::exclude::gitignore::{GITIGNORE, RuleFile};
 
 /// Number of paths or patterns that one warning names.
 const MAX_EXAMPLES: usize = 3;
-const STICKY: u32 = 0o1000;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Warnings {
-    pub(super) unmatched: Examples,
-    pub(super) ambiguous: Examples,
+    pub(super) unmatched: Vec<String>,
     pub(super) ineffective: Examples,
     pub(super) strays: Examples,
     pub(super) tracked: Examples,
-    /// Only a name without readers exposes these.
-    pub(super) secrets: Examples,
-    ignored: Examples,
-    outside_links: Examples,
+    /// The paths that git ignores because of a `.gitignore` that the push does not name.
+    pub(super) ignored: BTreeSet<Vec<u8>>,
+    absolute_links: Examples,
     dead_links: Examples,
     private: Examples,
-    world_writable: Examples,
     /// The `.gitignore` files above the current entry, from the top, whether or not the push names them.
     gitignores: Vec<RuleFile>,
 }
@@ -44,17 +41,17 @@ impl Warnings {
     pub(super) fn inspect(&mut self, entry: &Entry, root: &Path, filter: &Filter) {
         let path = Path::new(OsStr::from_bytes(if entry.path.is_empty() { b"." } else { &entry.path }));
         if self.is_ignored_by_git(entry, root, filter) {
-            self.ignored.add(|| path.display().to_string());
-        }
-        if str::from_utf8(entry.name()).is_ok_and(is_private) {
-            self.secrets.add(|| path.display().to_string());
+            self.ignored.insert(entry.path.clone());
         }
         let needed = match &entry.kind {
             Kind::Symlink { target } => {
                 let target = Path::new(OsStr::from_bytes(target));
                 let example = || format!("{} -> {}", path.display(), target.display());
-                if leaves_root(entry.depth(), target) {
-                    self.outside_links.add(example);
+                if breaks_elsewhere(entry, root) {
+                    return;
+                }
+                if target.is_absolute() {
+                    self.absolute_links.add(example);
                 } else if is_dead(&root.join(path), root, filter) {
                     self.dead_links.add(example);
                 }
@@ -66,9 +63,6 @@ impl Warnings {
         let example = || format!("{} ({:04o})", path.display(), entry.mode);
         if [entry.mode >> 3, entry.mode].iter().all(|granted| granted & needed != needed) {
             self.private.add(example);
-        }
-        if entry.mode & 0o002 != 0 && (entry.kind != Kind::Directory || entry.mode & STICKY == 0) {
-            self.world_writable.add(example);
         }
     }
 
@@ -97,17 +91,7 @@ impl Warnings {
     /// Returns at most one line for each kind of warning.
     pub(super) fn lines(&self) -> Vec<String> {
         let kinds = [
-            (&self.unmatched, "exclusions that match nothing", "check their spelling"),
-            (
-                &self.ambiguous,
-                "exclusions that match as written, and so are not read as lists or shell paths",
-                "to omit those entries too, give each as a pattern from the root, such as /build",
-            ),
-            (
-                &self.ignored,
-                "entries that git ignores because of another .gitignore",
-                "to omit them, pass --exclude, or --exclude-from for a file at or above the pushed directory",
-            ),
+            (&self.unmatched.clone().into(), "exclusions that match nothing", "check their spelling"),
             (
                 &self.tracked,
                 "files that git tracks, but that a .gitignore rule leaves out",
@@ -120,8 +104,8 @@ impl Warnings {
                 "pass --exclude instead",
             ),
             (
-                &self.outside_links,
-                "symlinks that leave the directory work only on machines that have their targets",
+                &self.absolute_links,
+                "absolute symlinks work only on machines that have their targets",
                 "pass --follow-links to publish the targets instead",
             ),
             (&self.dead_links, "symlinks whose targets are missing or excluded", "they will be dead on the machines"),
@@ -130,7 +114,6 @@ impl Warnings {
                 "entries that only their owner can read",
                 "if the service runs as another user, set the deployment's `owner`, or run `chmod go+rX` on those that are not secret",
             ),
-            (&self.world_writable, "entries that every user of a machine can change", "run `chmod o-w` on them"),
         ];
         let line = |(examples, problem, remedy): (&Examples, &str, &str)| {
             Some(printable(&format!("{problem}: {}; {remedy}", examples.list()?)))
@@ -140,7 +123,7 @@ impl Warnings {
 }
 
 impl Examples {
-    pub(super) fn list(&self) -> Option<String> {
+    fn list(&self) -> Option<String> {
         let others = if self.others > 0 { format!(" and {} more", self.others) } else { String::new() };
         (!self.first.is_empty()).then(|| format!("{}{others}", self.first.join(", ")))
     }
@@ -163,17 +146,22 @@ impl From<Vec<String>> for Examples {
 }
 
 /// A target that returns to the root from outside counts too, because a release has another name and place.
-fn leaves_root(link_depth: usize, target: &Path) -> bool {
+pub(super) fn breaks_elsewhere(entry: &Entry, root: &Path) -> bool {
+    let Kind::Symlink { target } = &entry.kind else { return false };
+    let target = Path::new(OsStr::from_bytes(target));
+    if target.is_absolute() {
+        return target.starts_with(root);
+    }
+
     let step = |depth: usize, component| match component {
         Component::Normal(_) => Some(depth + 1),
-        Component::CurDir => Some(depth),
         Component::ParentDir => depth.checked_sub(1),
-        Component::RootDir | Component::Prefix(_) => None,
+        Component::CurDir | Component::RootDir | Component::Prefix(_) => Some(depth),
     };
-    target.components().try_fold(link_depth.saturating_sub(1), step).is_none()
+    target.components().try_fold(entry.depth().saturating_sub(1), step).is_none()
 }
 
-/// A link that reaches the outside through another link is not dead: that link has its own warning.
+/// A link that reaches the outside through another link is not dead: that link is judged itself.
 fn is_dead(link: &Path, root: &Path, filter: &Filter) -> bool {
     let Ok(target) = link.canonicalize() else { return true };
     let is_excluded = |path: &Path| {

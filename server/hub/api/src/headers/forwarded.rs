@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::ConnectInfo;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, header};
 use ipnet::IpNet;
 use shared::ids::UserId;
 
@@ -14,6 +14,8 @@ use crate::headers::single_value::single;
 
 /// De facto standard header to which each proxy appends its client's address.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// The trusted reverse proxies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -54,6 +56,14 @@ impl Proxies {
         hops.iter().find(|address| !self.trusts(**address)).or(hops.last()).copied()
     }
 
+    /// Returns whether the request comes through a trusted proxy, or through one on this machine that has received it over
+    /// HTTPS.
+    pub(crate) fn terminates_tls(&self, parts: &Parts) -> bool {
+        let is_https =
+            parts.headers.get(FORWARDED_PROTO).is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"https"));
+        remote_ip(parts).is_some_and(|direct| self.trusts(direct) || (is_loopback(direct) && is_https))
+    }
+
     /// Returns the user authenticated by the proxy. Fails if the header is invalid or comes from an untrusted address.
     pub(crate) fn user(&self, parts: &Parts) -> Result<Option<UserId>, ApiError> {
         let Some(header) = &self.user_header else { return Ok(None) };
@@ -65,6 +75,24 @@ impl Proxies {
         }
         Ok(Some(name.parse()?))
     }
+}
+
+/// Returns whether the request comes from another machine, directly or through any proxy. The headers need no trust,
+/// because a client that forges one only locks itself out. An address that a proxy withholds counts as remote.
+pub(crate) fn is_remote(parts: &Parts) -> bool {
+    let lines = |name| parts.headers.get_all(name).into_iter().map(|line| line.to_str().unwrap_or("unknown"));
+    let listed = lines(FORWARDED_FOR).chain(lines(REAL_IP)).flat_map(|line| line.split(','));
+    let pairs =
+        lines(header::FORWARDED).flat_map(|line| line.split([',', ';'])).filter_map(|pair| pair.split_once('='));
+    let named = pairs.filter(|(key, _)| key.trim().eq_ignore_ascii_case("for")).map(|(_, value)| value);
+
+    let mut hops = listed.chain(named).map(|hop| hop.trim().trim_matches('"')).filter(|hop| !hop.is_empty());
+    remote_ip(parts).is_some_and(|direct| !is_loopback(direct))
+        || hops.any(|hop| !parse_hop(hop).is_some_and(is_loopback))
+}
+
+fn is_loopback(address: IpAddr) -> bool {
+    address.to_canonical().is_loopback()
 }
 
 /// Parses an `X-Forwarded-For` entry. Some proxies append the client's port or put an IPv6 address in brackets.
@@ -103,6 +131,25 @@ mod tests {
         let (mut parts, ()) = request.body(()).unwrap().into_parts();
         parts.extensions.insert(ConnectInfo(SocketAddr::new(from.parse().unwrap(), 1)));
         parts
+    }
+
+    #[test]
+    fn request_is_remote_if_any_hop_is() {
+        for (from, name, value, expected) in [
+            ("::ffff:127.0.0.1", "accept", "*/*", false),
+            ("127.0.0.1", "x-forwarded-for", "127.0.0.1, [::1]:80", false),
+            ("127.0.0.1", "forwarded", r#"for="[::1]:4711";host=grape.example;by=10.0.0.1"#, false),
+            ("192.0.2.7", "x-forwarded-for", "127.0.0.1", true),
+            ("127.0.0.1", "x-forwarded-for", "192.0.2.7, 127.0.0.1", true),
+            ("127.0.0.1", "x-forwarded-for", "127.0.0.1, 192.0.2.7", true),
+            ("127.0.0.1", "x-real-ip", "192.0.2.7", true),
+            ("127.0.0.1", "forwarded", r#"for=127.0.0.1, proto=https; For="[2001:db8::7]""#, true),
+            ("127.0.0.1", "forwarded", "for=_hidden", true),
+        ] {
+            let mut parts = request_parts(from, &[], None);
+            parts.headers.insert(name, value.parse().unwrap());
+            assert_eq!(is_remote(&parts), expected, "{from} {name}: {value}");
+        }
     }
 
     #[test]

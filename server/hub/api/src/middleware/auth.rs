@@ -1,7 +1,7 @@
 //! Authentication and role-based authorisation.
 //!
 //! With accounts, clients send a token in the `Authorization` header, or the session cookie from `/signin`. Without
-//! accounts, the server trusts `X-User-Id` and grants full access, so it should listen only on loopback.
+//! accounts, the server trusts `X-User-Id` and grants full access to the clients that [`Exposure`] admits.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -29,6 +29,7 @@ use crate::headers::cookies;
 use crate::headers::forwarded::{Proxies, header_text};
 use crate::headers::single_value::single;
 use crate::middleware::audit::{AuditEntry, AuditLog};
+use crate::middleware::exposure::Exposure;
 
 /// Invalid tokens allowed per address and window before the server responds with 429. Valid tokens still work.
 const MAX_FAILURES: u32 = 10;
@@ -146,6 +147,11 @@ impl Permission {
     }
 }
 
+/// Matches the routes that reveal nothing and take no token. A load balancer checks the first, and errors link to the others.
+fn is_open_to_all(path: &str) -> bool {
+    path == "/health" || path.starts_with("/docs")
+}
+
 fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
@@ -184,14 +190,28 @@ pub(crate) struct Authenticator {
     failures: Arc<RateLimiter>,
     pub(crate) uses_tls: bool,
     proxies: Proxies,
+    exposure: Exposure,
     audit: Option<AuditLog>,
 }
 
 impl Authenticator {
-    pub(crate) fn new(accounts: AccountRegistry, uses_tls: bool, proxies: Proxies) -> Self {
-        let audit = accounts.dir().map(AuditLog::new);
-        let failures = Arc::new(RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW));
-        Self { sessions: Sessions::load(accounts.clone()), accounts, failures, uses_tls, proxies, audit }
+    pub(crate) fn new(accounts: AccountRegistry, exposure: Exposure) -> Self {
+        let authenticator = Self {
+            sessions: Sessions::load(accounts.clone()),
+            audit: accounts.dir().map(AuditLog::new),
+            accounts,
+            failures: Arc::new(RateLimiter::new(MAX_FAILURES, FAILURE_WINDOW)),
+            uses_tls: exposure.config.uses_tls,
+            proxies: exposure.config.proxies.clone(),
+            exposure,
+        };
+        authenticator.exposure.announce(authenticator.requires_auth());
+        authenticator
+    }
+
+    /// Unreadable accounts count, because every request then fails.
+    fn requires_auth(&self) -> bool {
+        self.proxies.authenticates_users() || !matches!(self.accounts.now(), Ok(None))
     }
 
     /// Returns the client's address, taking trusted proxies into account.
@@ -269,6 +289,11 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
         && permission != Permission::Health
     {
         return ApiError::from(error).into_response();
+    }
+    if !path.as_deref().is_some_and(is_open_to_all)
+        && let Err(error) = authenticator.exposure.admit(&parts, authenticator.requires_auth())
+    {
+        return error.into_response();
     }
     if path.as_deref() == Some(DASHBOARD)
         && matches!(authenticator.identify(&mut parts), Err(error) if error.needs_sign_in())
@@ -398,9 +423,11 @@ impl From<AccountsError> for ApiError {
     fn from(error: AccountsError) -> Self {
         match error {
             AccountsError::NoUser(_) | AccountsError::NoToken(_) => Self::NotFound,
-            AccountsError::Taken(_) | AccountsError::FirstAdmin | AccountsError::LastAdmin(_) => {
-                Self::Conflict(error.to_string())
-            }
+            AccountsError::Taken(_)
+            | AccountsError::Removed(_)
+            | AccountsError::FirstAdmin
+            | AccountsError::LastAdmin(_) => Self::Conflict(error.to_string()),
+            AccountsError::Missing => Self::AccountsMissing(error.to_string()),
             AccountsError::Database(ref cause) if matches!(**cause, DbError::InDoubt(_)) => Self::CommitFailed,
             AccountsError::Database(_) => Self::storage_unavailable(&error),
             AccountsError::File(..)

@@ -72,6 +72,9 @@ impl CacheScope {
         match path.trim_start_matches('/').split('/').next().unwrap_or_default() {
             // Only a new token's response contains the secret.
             "tokens" if !is_read => Self::Uncached,
+            // A name means another file for each user, and its tag is only a version number. A browser would revalidate
+            // one user's copy for the next.
+            "names" if is_read && path.trim_matches('/') != "names" => Self::Uncached,
             "events" | "files" | "machines" | "me" | "names" | "recording" | "releases" | "rollouts" | "services"
             | "shares" | "tokens" | "users" => Self::Private,
             "peers" if path.contains("/files/") => Self::Private,

@@ -7,8 +7,9 @@ use std::net::IpAddr;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::uri::Authority;
-use axum::http::{HeaderValue, Method, Response, Version, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Response, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::IntoResponse;
 
@@ -32,15 +33,15 @@ pub async fn check(State(config): State<HttpConfig>, mut request: Request, next:
 }
 
 fn admit(config: &HttpConfig, request: &mut Request) -> Result<(), ApiError> {
-    let Some(host) = host(request)? else {
+    let Some(host) = host(request.headers(), request.uri(), request.version())? else {
         return if is_health_check(request) {
             Ok(())
         } else {
             Err(ApiError::ForeignCaller("the Host header is required except for /health and /ready".to_owned()))
         };
     };
-    if config.local_only && !is_local(&host) && !is_allowed(config, &host, &[HTTP_PORT, HTTPS_PORT]) {
-        return Err(ApiError::ForeignCaller(format!("host {host} is not allowed; see serve --allowed-host")));
+    if config.local_only {
+        check_host(config, &host)?;
     }
 
     // A form needs no preflight, and a page on a sibling host can send one with the user's cookies. A proxy would then vouch too.
@@ -70,6 +71,18 @@ fn admit(config: &HttpConfig, request: &mut Request) -> Result<(), ApiError> {
     }
 }
 
+/// Applies the check of a loopback server to any other.
+pub(super) fn require_known_host(config: &HttpConfig, request: &Parts) -> Result<(), ApiError> {
+    host(&request.headers, &request.uri, request.version)?.map_or(Ok(()), |host| check_host(config, &host))
+}
+
+fn check_host(config: &HttpConfig, host: &Authority) -> Result<(), ApiError> {
+    if is_local(host) || is_allowed(config, host, &[HTTP_PORT, HTTPS_PORT]) {
+        return Ok(());
+    }
+    Err(ApiError::ForeignCaller(format!("host {host} is not allowed; see serve --allowed-host")))
+}
+
 /// Matches the routes that need no `Host`. Some load balancers check health over HTTP/1.0, which browsers never use.
 fn is_health_check(request: &Request) -> bool {
     matches!(request.uri().path(), "/health" | "/ready")
@@ -77,13 +90,13 @@ fn is_health_check(request: &Request) -> bool {
 
 /// Returns the authority of the request target, or else the `Host` header (RFC 9112, section 3.2). HTTP/1.0 requests
 /// may have neither.
-fn host(request: &Request) -> Result<Option<Authority>, ApiError> {
-    let header = match single(request.headers(), &header::HOST)? {
+fn host(headers: &HeaderMap, uri: &Uri, version: Version) -> Result<Option<Authority>, ApiError> {
+    let header = match single(headers, &header::HOST)? {
         Some(host) => Some(host.to_str().ok().and_then(|host| host.parse().ok()).ok_or_else(bad_host)?),
-        None if request.version() > Version::HTTP_10 => return Err(bad_host()),
+        None if version > Version::HTTP_10 => return Err(bad_host()),
         None => None,
     };
-    Ok(request.uri().authority().cloned().or(header))
+    Ok(uri.authority().cloned().or(header))
 }
 
 fn bad_host() -> ApiError {
@@ -93,7 +106,8 @@ fn bad_host() -> ApiError {
 fn is_local(host: &Authority) -> bool {
     let name = host.host();
     let address = name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    name.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+    name.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|address| address.is_loopback() || address.is_unspecified())
 }
 
 /// Returns whether `host` is in the allow list, assuming the given default ports if it has none.

@@ -21,6 +21,11 @@ pub(crate) struct Rights {
 }
 
 impl Rights {
+    /// Without accounts, every caller is.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.identity.as_ref().is_none_or(|caller| caller.role == UserRole::Admin)
+    }
+
     pub(crate) fn may_see(&self, name: &QualifiedName) -> bool {
         self.identity.as_ref().is_none_or(|caller| caller.user == name.owner || sees_all_files(Some(caller)))
             && self.token.includes(&name.owner, name.name.as_str())

@@ -71,16 +71,16 @@ pub(crate) async fn users(State(state): State<AppState>) -> Result<Json<Vec<User
 #[utoipa::path(post, path = "/users", tag = "accounts", request_body = UserIn,
     responses(
         (status = 201, description = "User created; create a token to let them sign in", body = UserOut),
-        (status = 409, description = "The user already exists, or the server has no accounts"),
+        (status = 409, description = "The user already exists, the name is that of a removed user, or the server has no accounts"),
         (status = 422, description = "Invalid name or role, or unknown field"),
     ))]
 pub(crate) async fn add(
     State(state): State<AppState>,
     body: Result<JsonBody<UserIn>, ApiError>,
 ) -> Result<(StatusCode, Json<UserOut>), ApiError> {
-    let UserIn { name, role } = body?.0;
+    let UserIn { name, role, reuse_name } = body?.0;
     let user: UserId = name.parse()?;
-    change(&state, move |at| add_user(at, &user, role)).await?;
+    change(&state, move |at| add_user(at, &user, role, reuse_name)).await?;
     Ok((StatusCode::CREATED, Json(UserOut { name, role })))
 }
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::flag_values;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_storage::accounts::SignedIn;
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::status::FileScope;
 use serde::Deserialize;
 use shared::ids::{FileId, Version};
@@ -22,6 +22,7 @@ use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
+use crate::middleware::rights::Rights;
 use crate::middleware::scope::TokenScope;
 use crate::{AppState, file_cursor, file_id, rollout_view};
 
@@ -61,7 +62,7 @@ pub(crate) struct DeliveryQuery {
 pub(crate) async fn get(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
-    identity: Option<Extension<SignedIn>>,
+    rights: Rights,
     Path(id): Path<String>,
     Query(DeliveryQuery { version, wait, accept_legacy }): Query<DeliveryQuery>,
 ) -> Result<Json<DeliveryOut>, ApiError> {
@@ -74,7 +75,8 @@ pub(crate) async fn get(
         changes.mark_unchanged();
         let (file, latest) = match state.store.file_in(scope.clone(), id.clone(), version).await {
             Err(StoreError::NotFound) if version.is_some() => {
-                return Ok(Json(expect(of_candidate(&state, scope, id, version, wait.is_some()).await?)));
+                let (base, delivery) = of_candidate(&state, scope, id, version, wait.is_some()).await?;
+                return Ok(Json(rights.about_file(&state, &base, expect(delivery)).await?));
             }
             found => found?,
         };
@@ -85,7 +87,7 @@ pub(crate) async fn get(
         if is_over || complete {
             let delivery = expect(fleet.delivery(&file, latest));
             if is_over || delivery.complete {
-                return Ok(Json(delivery));
+                return Ok(Json(rights.about_file(&state, &file, delivery).await?));
             }
         }
         select! {
@@ -93,7 +95,7 @@ pub(crate) async fn get(
             () = sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)) => {}
             () = shutdown.cancelled() => {}
         }
-        if !state.accounts.lets_stay(identity.as_deref()) {
+        if !state.accounts.lets_stay(rights.identity.as_ref()) {
             return Err(ApiError::WrongToken);
         }
     }
@@ -106,15 +108,17 @@ async fn of_candidate(
     id: FileId,
     version: Option<Version>,
     is_waiting: bool,
-) -> Result<DeliveryOut, ApiError> {
+) -> Result<(FileRecord, DeliveryOut), ApiError> {
     // Read first, so that a promotion in between is seen.
     let rollout = state.store.staged_rollout(id.clone()).await?;
     let (latest, _) = state.store.file_in(scope, id, None).await?;
     if Some(latest.version) == version {
-        return Ok(state.swarm.fleet().delivery(&latest, latest.version));
+        let delivery = state.swarm.fleet().delivery(&latest, latest.version);
+        return Ok((latest, delivery));
     }
     let rollout = rollout.filter(|rollout| Some(rollout.candidate.update.version) == version);
-    Ok(rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting))
+    let delivery = rollout_view::machines(state, &latest, &rollout.ok_or(ApiError::NotFound)?, is_waiting);
+    Ok((latest, delivery))
 }
 
 pub(super) fn parse_wait(text: &str) -> Result<Duration, ApiError> {

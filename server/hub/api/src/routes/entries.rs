@@ -31,6 +31,8 @@ pub(crate) struct EntriesQuery {
     version: Option<u64>,
     /// Page size, from 1 to 500. Defaults to 100. A page with very long paths is shorter.
     limit: Option<u32>,
+    /// Begin at this path or, if it does not exist, at the entry that would follow it.
+    from: Option<String>,
     /// Number of entries to skip.
     #[serde(default)]
     offset: u32,
@@ -56,30 +58,41 @@ pub(crate) async fn entries(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
-    Query(EntriesQuery { version, limit, offset, root }): Query<EntriesQuery>,
+    Query(EntriesQuery { version, limit, from, offset, root }): Query<EntriesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let (limit, version) = (pagination::limit(limit)?, version.map(Version::try_from).transpose()?);
     let file = state.store.file(file_id(&id)?, user, version).await?;
     let memory = memory::reserve(PAGE_BYTES + memory::manifest_bytes(file.size_bytes)).await?;
     let blob = state.store.open_blob(&file).await?;
-    let (mut entries, length) =
-        spawn_blocking(move || read_page(&blob, offset.saturating_add(u32::from(!root)), limit)).await??;
+    let start = from.clone().unwrap_or_default();
+    let (mut entries, length) = spawn_blocking(move || read_page(&blob, (&start, root), offset, limit)).await??;
     let link = pagination::paginate(&mut entries, length, |_last| {
         let offset = offset.saturating_add(length);
-        let root = if root { "&root=true" } else { "" };
-        format!("/files/{}/entries?version={}&limit={limit}&offset={offset}{root}", file.id, file.version)
+        let rest = pagination::parameter("from", from.as_deref()) + if root { "&root=true" } else { "" };
+        format!("/files/{}/entries?version={}&limit={limit}&offset={offset}{rest}", file.id, file.version)
     });
     Ok((link, memory.into_json(&entries)?).into_response())
 }
 
-/// Returns a page followed by the next entry, if there is one, and the length of the page. `offset` counts the root.
-fn read_page(blob: &Blob, offset: u32, limit: u32) -> Result<(Vec<EntryOut>, u32), DirectoryError> {
+/// Returns a page followed by the next entry, if there is one, and the length of the page.
+fn read_page(
+    blob: &Blob,
+    (from, has_root): (&str, bool),
+    offset: u32,
+    limit: u32,
+) -> Result<(Vec<EntryOut>, u32), DirectoryError> {
     let mut entries = Vec::new();
     let mut seen = 0_u32;
     let mut length = 0;
     let mut listed_bytes = 0;
     // `Err(None)` ends the read when the page is full.
     let read = directory::read(blob.reader(), |entry, _offset| {
+        let is_separator = |byte: &u8| *byte == b'/';
+        let is_early = seen == 0 && entry.path.split(is_separator).lt(from.as_bytes().split(is_separator));
+        if is_early || (entry.path.is_empty() && !has_root) {
+            return Ok(());
+        }
+
         seen += 1;
         if seen <= offset {
             return Ok(());

@@ -7,6 +7,7 @@ use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use grapevine_base::clock;
 use grapevine_base::unicode::nfc;
+use grapevine_control::output::Quotes;
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_fleet::Fleet;
 use grapevine_storage::store::commit::{Effect, Outcome, Request, Staging, Target};
@@ -241,7 +242,10 @@ pub(crate) fn respond<T: Serialize>(
 }
 
 fn describe_outcome(state: &AppState, Outcome { file, effect, .. }: &Outcome) -> PublishOut {
-    let stages = if let Effect::Staged(rollout) = effect { Some(rollout_view::describe(state, rollout)) } else { None };
+    let mut stages =
+        if let Effect::Staged(rollout) = effect { Some(rollout_view::describe(state, rollout)) } else { None };
+    // A repeated request can find its rollout aborted, by a command that has quoted another user's artifact.
+    Quotes::of(&mut stages).remove();
     let file = if stages.is_some() { describe(file) } else { describe_latest(state.swarm.fleet(), file) };
     PublishOut { file, changed: *effect != Effect::Unchanged, stages, with: Vec::new() }
 }

@@ -7,7 +7,7 @@ use axum::response::IntoResponse;
 use grapevine_base::clock;
 use grapevine_base::events::format::FLEET_CONDITIONS;
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::readiness::{ReadyOut, ReceiverCondition};
+use grapevine_control::wire::readiness::{ReadyOut, UnstreamedCondition};
 use grapevine_storage::accounts::SignedIn;
 use shared::wire::condition::ActiveCondition;
 use shared::wire::rest::HealthOut;
@@ -28,8 +28,7 @@ pub(crate) async fn health() -> Json<HealthOut> {
 /// Check that the server accepts uploads
 ///
 /// The server stays ready while the broker or bridge is unavailable, because events are queued. Failed or
-/// offline machines raise conditions but never affect readiness. Nor does the condition
-/// `notifications_failing`, which is a field of its own while it is active.
+/// offline machines raise conditions but never affect readiness. Nor do those in `more_conditions`.
 #[utoipa::path(get, path = "/ready", tag = "health",
     responses(
         (status = 200, description = "The server is ready", body = ReadyOut),
@@ -47,11 +46,21 @@ pub(crate) async fn ready(
             condition.detail = condition.name.to_string();
         }
     }
-    let condition = ConditionCode::NotificationsFailing;
-    report.notifications_failing = monitor.receiver_failures().map(|ActiveCondition { since_ms, detail }| {
-        let docs = state.config.base_path.join(&condition.docs());
-        ReceiverCondition { detail, since: clock::rfc3339(since_ms), severity: condition.severity(), docs }
-    });
+
+    for (condition, ActiveCondition { since_ms, detail }) in monitor.unstreamed() {
+        let described = UnstreamedCondition {
+            name: condition.code().to_owned(),
+            detail,
+            since: clock::rfc3339(since_ms),
+            severity: condition.severity(),
+            docs: state.config.base_path.join(&condition.docs()),
+        };
+        if condition == ConditionCode::NotificationsFailing {
+            report.notifications_failing = Some(described.clone());
+        }
+        report.more_conditions.push(described);
+    }
+
     let status = if report.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(report))
 }

@@ -61,10 +61,11 @@ pub(crate) async fn trace(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
     _required: Caller,
+    rights: Rights,
     Path(id): Path<String>,
 ) -> Result<String, ApiError> {
     let (file, latest) = state.store.file_in(scope, file_id(&id)?, None).await?;
-    let delivery = state.swarm.fleet().delivery(&file, latest);
+    let delivery = rights.about_file(&state, &file, state.swarm.fleet().delivery(&file, latest)).await?;
     Ok(state.hub.read(|overview| render_delivery(overview, &delivery)))
 }
 
@@ -78,9 +79,10 @@ pub(crate) async fn way(
     state: State<AppState>,
     scope: StatusScope,
     caller: Caller,
+    rights: Rights,
     id: Path<String>,
 ) -> Result<String, ApiError> {
-    trace(state, scope, caller, id).await
+    trace(state, scope, caller, rights, id).await
 }
 
 /// List a file's versions
@@ -112,5 +114,5 @@ pub(crate) async fn history(
     for VersionOut { note, aborted, .. } in &mut versions {
         aborted.iter_mut().map(|it| &mut it.note).chain([note]).for_each(|note| rights.redact(note));
     }
-    Ok((link, Json(versions)).into_response())
+    Ok((link, Json(rights.about_file(&state, &latest, versions).await?)).into_response())
 }

@@ -9,6 +9,7 @@ use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::fold;
+use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::releases;
 use grapevine_control::wire::turn::{Hold, HoldIn, HoldMark};
@@ -265,9 +266,17 @@ fn redact(mut machine: MachineOut, rights: &Rights) -> MachineOut {
     machine.runs.retain(|release| is_visible(&release.name));
     machine.services.iter_mut().for_each(|service| service.deployments.retain(is_visible));
     machine.services.retain(|service| !service.deployments.is_empty());
-    if !sees_all_files(rights.identity.as_ref()) {
-        machine.drain.iter_mut().flat_map(|drain| &mut drain.error).for_each(String::clear);
-        machine.conditions.iter_mut().for_each(|condition| condition.detail.clear());
+    if rights.is_admin() {
+        return machine;
+    }
+
+    // These can quote a command's output or a fleet configuration.
+    let quoting = [ConditionCode::Unhealthy, ConditionCode::ConfigInvalid].map(ConditionCode::code);
+    machine.drain.iter_mut().flat_map(|drain| &mut drain.error).for_each(String::clear);
+    for condition in &mut machine.conditions {
+        if !sees_all_files(rights.identity.as_ref()) || quoting.contains(&condition.name.as_str()) {
+            condition.detail.clear();
+        }
     }
     machine
 }

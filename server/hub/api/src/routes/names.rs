@@ -131,7 +131,7 @@ enum PublishOrDiff {
             headers(("location" = String, description = "The rollout's path"))),
         (status = 204, description = "The request was a further lane of an upload, whose lane 0 gets the result"),
         (status = 400, description = "Partial body, or digest mismatch"),
-        (status = 409, description = "The peers have this name from another server, a delta refers to an unknown chunk, no \
+        (status = 409, description = "The peers have this name from another server, a new name spells another artifact's `OWNER/NAME`, a delta refers to an unknown chunk, no \
             online machine could try a candidate, the name cannot get these readers, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 412, description = "Precondition failed, or `If-Match` met the open rollout of other content"),
@@ -235,6 +235,8 @@ async fn receive_and_publish(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
+    // The commit checks this too, but machines download during the upload.
+    publishing::refuse_lookalike(&state, &name).await?;
     let member = if for_set { Some(sets::existing(&state, &name).await?) } else { None };
     let declared = raw::media_type(&headers)?;
     let (received, announcement) = if declared.eq_ignore_ascii_case(delta_upload::MEDIA_TYPE) {

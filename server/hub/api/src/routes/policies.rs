@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::header::IF_NONE_MATCH;
 use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse as _;
@@ -12,7 +12,6 @@ use grapevine_base::clock;
 use grapevine_control::rollout::gate::Coordination;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::rollout::{Rollout, StagesOut};
-use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use tokio::select;
 use tokio::time::{Instant, sleep_until};
@@ -174,7 +173,7 @@ pub(crate) struct StagesQuery {
 pub(crate) async fn get_stages(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
-    identity: Option<Extension<SignedIn>>,
+    rights: Rights,
     Path(id): Path<String>,
     headers: HeaderMap,
     Query(query): Query<StagesQuery>,
@@ -188,8 +187,8 @@ pub(crate) async fn get_stages(
     loop {
         changes.mark_unchanged();
         let (file, _) = state.store.file_in(scope.clone(), id.clone(), None).await?;
-        let rollout = state.store.staged_rollout(file.id).await?.ok_or(ApiError::NotFound)?;
-        let stages = rollout_view::describe(&state, &rollout);
+        let rollout = state.store.staged_rollout(file.id.clone()).await?.ok_or(ApiError::NotFound)?;
+        let stages = rights.about_file(&state, &file, rollout_view::describe(&state, &rollout)).await?;
         let json = serde_json::to_vec(&stages).map_err(|error| ApiError::Internal(error.into()))?;
         let is_news = known.as_ref().map_or(stages.settled, |known| !known.have(&etag::of_json(&json, None)));
         let now = Instant::now();
@@ -208,7 +207,7 @@ pub(crate) async fn get_stages(
             () = sleep_until(due.min(now + POLL_INTERVAL)) => {}
             () = shutdown.cancelled() => {}
         }
-        if !state.accounts.lets_stay(identity.as_deref()) {
+        if !state.accounts.lets_stay(rights.identity.as_ref()) {
             return Err(ApiError::WrongToken);
         }
     }
@@ -302,5 +301,6 @@ pub(crate) async fn control(
     if !(rollout.is_open() || is_aborted) {
         return Err(not_open());
     }
-    Ok((Subject::of(&file), Json(rollout_view::describe(&state, &rollout))).into_response())
+    let stages = rights.about_file(&state, &file, rollout_view::describe(&state, &rollout)).await?;
+    Ok((Subject::of(&file), Json(stages)).into_response())
 }

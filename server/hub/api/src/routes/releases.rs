@@ -61,7 +61,7 @@ pub(crate) async fn list(
     while releases.len() <= page_size {
         let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
         for release in batch.into_iter().filter(|release| rights.token.has(&release.latest)) {
-            let release = describe(&state, &rights, release, only.map_or(Listed::Worst, Listed::Only));
+            let release = describe(&state, &rights, release, only.map_or(Listed::Worst, Listed::Only)).await?;
             if only.map_or(release.is_deployed(), |_| !release.machines.is_empty()) {
                 releases.push(release);
             }
@@ -91,10 +91,10 @@ pub(crate) async fn get(
     rights: Rights,
     Path(id): Path<String>,
 ) -> Result<Json<ReleaseOut>, ApiError> {
-    Ok(Json(describe(&state, &rights, state.store.release(scope, file_id(&id)?).await?, Listed::All)))
+    Ok(Json(describe(&state, &rights, state.store.release(scope, file_id(&id)?).await?, Listed::All).await?))
 }
 
-fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed) -> ReleaseOut {
+async fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed) -> Result<ReleaseOut, ApiError> {
     let Listing { mut verdict, mut facts, counts, drifted, unstarted, halted, held, mut groups, declared, machines } =
         state.swarm.fleet().release(&release, listed);
     let changed_at = release.changed_at();
@@ -105,10 +105,10 @@ fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed)
     facts.missing.clone_from(&verdict.missing);
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     let effective = policy.as_ref().or(declared.policy.as_ref());
-    ReleaseOut {
+    let release = ReleaseOut {
         id: latest.id.to_string(),
         owner_id: latest.owner.to_string(),
-        filename: latest.name,
+        filename: latest.name.clone(),
         version: latest.version.0,
         verdict,
         facts,
@@ -128,5 +128,6 @@ fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed)
         halted,
         held,
         machines,
-    }
+    };
+    Ok(rights.about_file(state, &latest, release).await?)
 }

@@ -144,6 +144,7 @@ async fn describe(
     names: BTreeSet<QualifiedName>,
     detail: ServiceDetail,
 ) -> Result<ServiceStatus, StoreError> {
+    let keys: Vec<_> = names.iter().map(QualifiedName::key).collect();
     let mut parts = Vec::new();
     for name in names {
         let read = async { state.store.release(FileScope::All, state.store.named(name.clone()).await?.id).await };
@@ -153,7 +154,7 @@ async fn describe(
         };
         parts.push(ServicePart { is_visible: rights.may_see(&name), name, release });
     }
-    Ok(state.swarm.fleet().service(service, &parts, detail))
+    rights.about_service(state, &keys, state.swarm.fleet().service(service, &parts, detail)).await
 }
 
 async fn describe_with_groups(

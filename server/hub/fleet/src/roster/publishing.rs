@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use grapevine_control::output::message_without_output;
 use shared::format::{counted, natural, printable};
 use shared::ids::{FileId, PeerId};
 use shared::wire::condition::Condition;
@@ -159,7 +160,8 @@ impl Roster {
             }
         }
         if before != Some(report.phase) && (report.phase == Phase::Done || report.phase.is_failure()) {
-            let reason = || report.error.clone().unwrap_or_else(|| unspecified_failure(report.phase));
+            let reason =
+                || report.error.as_deref().map_or_else(|| unspecified_failure(report.phase), message_without_output);
             let (file, version) = (report.file.clone(), report.revision.version);
             let error = report.phase.is_failure().then(reason);
             self.hub.emit_at(after(arrival.done_after_ms), Event::MachineFinished { peer, file, version, error });
@@ -250,7 +252,7 @@ fn transfer_event(
         let has_content = is_confidential || report.revision != Revision::new(version, None);
         return (has_content && !was_held).then_some(Event::ContentHeld { peer, file, version, took_ms, owner });
     }
-    if let Some(reason) = report.error.clone() {
+    if let Some(reason) = report.error.as_deref().map(message_without_output) {
         return Some(Event::ContentWaits { peer, file, version, reason, owner });
     }
     let Progress { held_bytes, bytes_per_second, sources } = report.progress.clone()?;

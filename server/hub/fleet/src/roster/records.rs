@@ -1,5 +1,6 @@
 //! Keeps each machine's record of what it runs, and announces its changes.
 
+use grapevine_control::output::health_without_output;
 use grapevine_control::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
 use shared::ids::{FileId, PeerId};
 use shared::wire::release_event::ReleaseEvent;
@@ -17,7 +18,7 @@ impl Roster {
         let was_unrecovered = machine.unrecovered.get(&record.name).copied();
         machine.note_health(&record);
         let has_new_result = machine.unrecovered.get(&record.name).copied() != was_unrecovered;
-        let error = record.health.reason();
+        let error = record.health.reason().as_deref().map(health_without_output);
         let has_turned = match record.health {
             Health::Passed => machine.unhealthy.remove(&record.name),
             Health::Unknown => false,

@@ -112,6 +112,11 @@ impl Roster {
         of_services.filter(|groups| groups.len() > 1).flatten().cloned().collect()
     }
 
+    /// Returns `false` only for a file that is known to be public.
+    pub(crate) fn may_have_readers(&self, file: &FileId) -> bool {
+        self.index.readers(file).is_some() || self.index.latest(file).is_none_or(|latest| latest.deleted)
+    }
+
     /// Returns the oldest file with the name. Another server's unsigned file comes last, because this one's machines ignore it.
     pub(crate) fn file_of(&self, name: NameKey) -> Option<&FileId> {
         let is_foreign = |it: &FileUpdate| it.origin != self.server && self.index.signed_version(&it.file).is_none();

@@ -46,6 +46,8 @@ pub(super) struct Pending {
     pub(super) signature: Option<Signature>,
     /// Address of the origin peer, if the event included one.
     pub(super) content_at: Option<SocketAddr>,
+    /// Whether the change is known to belong to the entry peers' fleet.
+    pub(super) is_own: bool,
     /// Links with an outstanding submission, and when each was sent.
     submitted: Vec<(LinkId, Instant)>,
     /// Whether the change is submitted on all links instead of only the primary.
@@ -75,6 +77,7 @@ impl Pending {
             update,
             signature,
             content_at,
+            is_own: false,
             submitted: Vec::new(),
             hedged: false,
             deferred: None,

@@ -79,6 +79,14 @@ impl<B: Broker> Subscription<B> {
         }
     }
 
+    /// Returns a delivery to the queue. Does nothing if the subscription is closed.
+    pub(super) async fn requeue(&mut self, tag: u64) -> Result<(), BrokerError> {
+        match &mut self.state {
+            State::Open(deliveries) => deliveries.requeue(tag).await,
+            State::Closed | State::Opening(_) => Ok(()),
+        }
+    }
+
     /// Dead-letters a delivery. Does nothing if the subscription is closed.
     pub(super) async fn reject(&mut self, tag: u64, reason: &str) -> Result<(), BrokerError> {
         match &mut self.state {

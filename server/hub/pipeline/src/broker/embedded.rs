@@ -118,14 +118,16 @@ impl State {
             std::mem::take(&mut self.delivered).into_iter().partition(|(_, unacked)| unacked.consumer == consumer);
         self.delivered = kept;
         let requeued: BTreeMap<u64, Unacked> = requeued;
-        for mut envelope in requeued.into_values().rev().map(|unacked| unacked.envelope) {
-            envelope.redeliveries += 1;
-            if envelope.redeliveries > REDELIVERY_LIMIT {
-                let reason = format!("not acknowledged after {} deliveries", REDELIVERY_LIMIT + 1);
-                self.dead_letter(envelope, Outcome::DeadLettered(reason));
-            } else {
-                self.ready.push_front(envelope);
-            }
+        requeued.into_values().rev().for_each(|unacked| self.requeue(unacked.envelope));
+    }
+
+    fn requeue(&mut self, mut envelope: Envelope) {
+        envelope.redeliveries += 1;
+        if envelope.redeliveries > REDELIVERY_LIMIT {
+            let reason = format!("not acknowledged after {} deliveries", REDELIVERY_LIMIT + 1);
+            self.dead_letter(envelope, Outcome::DeadLettered(reason));
+        } else {
+            self.ready.push_front(envelope);
         }
     }
 }
@@ -207,6 +209,14 @@ impl Deliveries for EmbeddedDeliveries {
     async fn ack(&mut self, tag: u64) -> Result<(), BrokerError> {
         if let Some(envelope) = self.finish(tag) {
             envelope.settle(Outcome::Taken);
+        }
+        Ok(())
+    }
+
+    async fn requeue(&mut self, tag: u64) -> Result<(), BrokerError> {
+        if let Some(envelope) = self.finish(tag) {
+            self.broker.inner.state.lock().requeue(envelope);
+            self.broker.inner.arrived.notify_waiters();
         }
         Ok(())
     }

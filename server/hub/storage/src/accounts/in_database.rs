@@ -114,6 +114,11 @@ impl SharedAccounts {
         })
     }
 
+    /// Blocks until the accounts and sessions are gone.
+    pub(super) fn delete(&self) -> Result<(), DbError> {
+        self.runtime.block_on(self.db.delete_documents(vec![ACCOUNTS.to_owned(), SESSIONS.to_owned()]))
+    }
+
     /// Blocks until the sessions are changed.
     pub(super) fn change_sessions(
         &self,

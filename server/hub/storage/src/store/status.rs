@@ -28,6 +28,11 @@ impl FileScope {
 }
 
 impl Store {
+    /// Returns whether `file` is in the catalogue, even if it has been deleted.
+    pub async fn has_had(&self, file: FileId) -> Result<bool, StoreError> {
+        Ok(self.db.read(move |sql| metadata::newest_of(sql, &file)).await?.is_some())
+    }
+
     /// Returns a version of a file, by default the latest, together with the latest version number.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use grapevine_net::connection::Connection;
 use grapevine_net::connection::codec::Codec;
 use grapevine_net::dial::{HostPort, wildcard_to_loopback};
+use grapevine_net::enclosure::OwnListener;
 use grapevine_net::pki::certificates::LeafKind;
 use grapevine_net::pki::credentials::Credentials;
 use shared::gossip::config::Config;
@@ -71,6 +72,8 @@ pub struct Actor {
     config: PeerConfig,
     node: Node,
     started_at: tokio::time::Instant,
+    /// Dropped before the listener, whose port another process may then take.
+    _own_listener: Option<OwnListener>,
     listener: TcpListener,
     acceptor: PeerAcceptor,
     /// End of the backoff after a failed `accept`.
@@ -130,6 +133,7 @@ impl Actor {
         fleet: Option<Arc<dyn HostRoster>>,
     ) -> Result<Self, PeerError> {
         let bound = listener.local_addr().map_err(PeerError::Listen)?;
+        let own_listener = config.cluster.enclosure().map(|enclosure| enclosure.listen(bound));
         let listen = config.advertise.unwrap_or(bound);
         let me = config.cluster.credentials(&persisted.key, LeafKind::Peer)?;
         let endpoint = PeerEndpoint { peer: me.peer(), addr: wildcard_to_loopback(listen), bound };
@@ -169,6 +173,7 @@ impl Actor {
             config,
             node,
             started_at,
+            _own_listener: own_listener,
             listener,
             acceptor: PeerAcceptor::new(fleet),
             accept_after: None,

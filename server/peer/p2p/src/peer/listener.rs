@@ -283,7 +283,11 @@ async fn identify(
     me: &Credentials,
     history: &HandshakeHistory,
 ) -> Result<Option<(Arrival, Option<u8>)>, String> {
-    let (remote, Some(first)) = (connection.remote().ip(), connection.first_byte().await) else { return Ok(None) };
+    let remote = connection.remote().ip();
+    let Some(first) = connection.first_byte().await else {
+        connection.abandon(me);
+        return Ok(None);
+    };
     let arrival = connection.identify(me).await.map_err(|error| {
         // Only TLS handshakes are expensive enough to rate-limit.
         if first == TLS_HANDSHAKE_BYTE {

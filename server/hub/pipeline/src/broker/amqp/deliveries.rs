@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::StreamExt as _;
-use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions};
+use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicNackOptions, BasicQosOptions, BasicRejectOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Acker, Consumer};
 use parking_lot::Mutex;
@@ -85,6 +85,11 @@ impl Deliveries for AmqpDeliveries {
     async fn ack(&mut self, tag: u64) -> Result<(), BrokerError> {
         let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
         request("acknowledging a message", acker.ack(BasicAckOptions::default())).await.map(drop)
+    }
+
+    async fn requeue(&mut self, tag: u64) -> Result<(), BrokerError> {
+        let Some(acker) = self.unacked.remove(&tag) else { return Ok(()) };
+        request("returning a message", acker.reject(BasicRejectOptions { requeue: true })).await.map(drop)
     }
 
     /// Dead-letters a delivery. Ignores the reason, because AMQP cannot carry one.

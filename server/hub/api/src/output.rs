@@ -1,0 +1,92 @@
+//! Shows the output of a failed command only to callers who may download all artifacts of its service.
+
+use grapevine_base::names::name_key;
+use grapevine_control::output::{Quotes, Quoting};
+use grapevine_fleet::companions::Companion;
+use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
+use shared::ids::{FileId, UserId};
+use shared::wire::status::NameKey;
+
+use crate::AppState;
+use crate::middleware::rights::Rights;
+
+impl Rights {
+    /// Returns a `response` about `file` as the caller may see it.
+    pub(crate) async fn about_file<T: Quoting>(
+        &self,
+        state: &AppState,
+        file: &FileRecord,
+        response: T,
+    ) -> Result<T, StoreError> {
+        self.screen(state, Some(file), &[name_key(&file.owner, &file.name)], response).await
+    }
+
+    /// Returns a `response` about the service with these `names` as the caller may see it.
+    pub(crate) async fn about_service<T: Quoting>(
+        &self,
+        state: &AppState,
+        names: &[NameKey],
+        response: T,
+    ) -> Result<T, StoreError> {
+        self.screen(state, None, names, response).await
+    }
+
+    async fn screen<T: Quoting>(
+        &self,
+        state: &AppState,
+        file: Option<&FileRecord>,
+        names: &[NameKey],
+        mut response: T,
+    ) -> Result<T, StoreError> {
+        if self.is_admin() {
+            return Ok(response);
+        }
+
+        let quotes = Quotes::of(&mut response);
+        if !quotes.is_empty() && !self.may_download_all(state, file, names).await? {
+            quotes.remove();
+        }
+        Ok(response)
+    }
+
+    async fn may_download_all(
+        &self,
+        state: &AppState,
+        file: Option<&FileRecord>,
+        names: &[NameKey],
+    ) -> Result<bool, StoreError> {
+        if let Some(FileRecord { id, owner, name, .. }) = file
+            && !self.may_download(state, owner, name, Some(id)).await?
+        {
+            return Ok(false);
+        }
+
+        for Companion { name, file, .. } in state.swarm.fleet().companions(names) {
+            let Some(name) = name else { return Ok(false) };
+            if !self.may_download(state, &name.owner, name.name.as_str(), file.as_ref()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn may_download(
+        &self,
+        state: &AppState,
+        owner: &UserId,
+        name: &str,
+        file: Option<&FileId>,
+    ) -> Result<bool, StoreError> {
+        let Some(caller) = &self.identity else { return Ok(true) };
+        if !self.token.includes(owner, name) {
+            return Ok(false);
+        }
+
+        match file {
+            _ if caller.user == *owner => Ok(true),
+            Some(file) => Ok(!state.store.visible_of([file.clone()].into(), caller.user.clone()).await?.is_empty()),
+            None => Ok(false),
+        }
+    }
+}
