@@ -35,9 +35,10 @@ Usage: sh install.sh [OPTION]...
 
   --from URL|DIR          where the release files are (default: this script's directory)
   --invitation-file FILE  join with the invitation in FILE, or - for standard input (default: \$GRAPEVINE_INVITATION)
-  --server                create a cluster and an admin token, and offer the release files to new machines
-  --https                 with --server: serve the API over HTTPS, and print the variables that a client needs
-  --allowed-host HOST     with --server: a further name or address of the server, which --https covers (repeatable)
+  --server                create a cluster and an admin token, serve the API over HTTPS, and offer the release files
+  --https                 with --server: switch an existing server to HTTPS
+  --allow-plain-http      with --server: serve the API without HTTPS, because a VPN encrypts the traffic
+  --allowed-host HOST     with --server: a further name or address of the server, which HTTPS covers (repeatable)
   --with-peer             with --server: also run a peer on this machine, by default named HOSTNAME-peer
   --label KEY=VALUE       with --with-peer: give that peer a label (repeatable)
   --zone NAME             data centre or availability zone
@@ -119,6 +120,7 @@ parse_arguments() {
     ACTION=install
     EXPORTS=false
     HTTPS=false
+    PLAIN_HTTP=false
     HOSTS=
     WITH_PEER=false
     LABELS=
@@ -154,6 +156,7 @@ parse_arguments() {
             --server) ACTION=server ;;
             --with-peer) WITH_PEER=true ;;
             --https) HTTPS=true ;;
+            --allow-plain-http) PLAIN_HTTP=true ;;
             --uninstall) ACTION=uninstall ;;
             --export) EXPORTS=true ;;
             --unconfined) UNCONFINED=true CONFINED=false ;;
@@ -165,6 +168,10 @@ parse_arguments() {
     done
     [ -z "$INVALID" ] || fail "$INVALID" 2
     [ -z "$HOSTS" ] || [ $ACTION = server ] || fail "--allowed-host needs --server" 2
+    if $PLAIN_HTTP; then
+        [ $ACTION = server ] || fail "--allow-plain-http needs --server" 2
+        ! $HTTPS || fail "--allow-plain-http cannot be used with --https" 2
+    fi
     if $WITH_PEER; then
         [ $ACTION = server ] || fail "--with-peer needs --server" 2
     elif [ -n "$LABELS" ]; then
@@ -366,6 +373,8 @@ has_own_certificate() {
     [ -n "$(setting serve tls-cert)" ] || grep -qs '^[[:space:]]*GRAPEVINE_TLS_CERT=.' "${CONFIG%/*}/grapevine.env"
 }
 
+allows_plain_http() { [ "$(setting serve allow-plain-http)" = true ]; }
+
 uses_https() { [ "$(setting serve tls-self-signed)" = true ] || has_own_certificate; }
 
 refuse_https() {
@@ -462,7 +471,6 @@ prepare_configuration() {
         cp $CONFIG "$WORK/config"
     else
         cp "$UNPACKED/share/grapevine/grapevine.toml" "$WORK/config"
-        configure peer export
     fi
     WAS_ROLE=$(member_role)
     table=peer
@@ -471,13 +479,15 @@ prepare_configuration() {
     refuse_conflicts
     if $WITH_PEER; then configure_second_role; fi
     [ -z "$LABELS" ] || check_labels
-    OPENS_API=false
+    if $PLAIN_HTTP; then configure serve allow-plain-http true bare; fi
     if [ "$ACTION" = server ] && { [ -z "$WAS_ROLE" ] || [ ! -e $CONFIG ]; }; then
-        OPENS_API=true
         configure serve host 0.0.0.0
         configure serve downloads $DOWNLOADS
+        has_own_certificate || allows_plain_http || HTTPS=true
     fi
     if $HTTPS && ! uses_https; then configure serve tls-self-signed true bare; fi
+    # A repeated run prints the client's variables too.
+    if [ "$ACTION" = server ] && [ "$(setting serve tls-self-signed)" = true ]; then HTTPS=true; fi
     [ -z "$HOSTS" ] || allow_hosts
     [ -z "$ZONE" ] || configure $table zone "$ZONE"
     zone=$(setting serve zone)
@@ -600,7 +610,6 @@ install_program() {
         return
     fi
     touch $UNFINISHED
-    # Before the package, whose own configuration exports every file.
     if [ ! -e $CONFIG ]; then
         say chgrp >>$UNFINISHED
         mkdir -p "${CONFIG%/*}"
@@ -867,6 +876,9 @@ start_service() {
             await server serve grapevine_ready ready
             if has_second_role; then start_second_role; fi
             if $HTTPS; then describe_client; fi
+            if [ "$(setting serve host)" = 0.0.0.0 ] && ! uses_https && ! allows_plain_http && [ -z "$(setting serve trusted-proxy)" ]; then
+                say "Without HTTPS, the API refuses other machines. Run this script with --server and --https or --allow-plain-http."
+            fi
             say "Add machines with: sudo $INSTALLED cluster invite --uses 10"
             ;;
     esac
@@ -932,9 +944,6 @@ main() {
     install_program
     install_settings
     if [ "$ACTION" = server ]; then create_cluster; fi
-    if $OPENS_API && ! uses_https; then
-        say "The API listens on all addresses. Set up HTTPS, as with --https, before you send a token over a network."
-    fi
     start_service
 }
 

@@ -94,12 +94,11 @@ build_deb() {
     stage_prefix "$root/usr"
     mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
     debian_changelog | gzip -9n >"$root/usr/share/doc/grapevine/changelog.gz"
-    install -D -m 640 -t "$root/etc/grapevine" packaging/grapevine.toml
+    install -d "$root/etc/grapevine"
     install -D -m 644 packaging/debian/lintian-overrides "$root/usr/share/lintian/overrides/grapevine"
     size_kib=$(du -sk --apparent-size "$root" | cut -f 1)
 
     install -D -m 755 -t "$root/DEBIAN" packaging/debian/{postinst,prerm,postrm}
-    install -m 644 -t "$root/DEBIAN" packaging/debian/conffiles
     libraries=$(library_dependencies "$root/usr/bin/grapevine")
     sed "s/@VERSION@/$VERSION/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$size_kib/; s/@LIBRARIES@/$libraries/" \
         packaging/debian/control >"$root/DEBIAN/control"

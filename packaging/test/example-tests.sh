@@ -69,7 +69,7 @@ balancer_settings() { example guides/balancers.md "$1" 1 | sed "s/10\.0\.0\.1/&1
 
 boot_app_fleet() {
     local line number
-    boot_app_server hub 10.0.0.110 "sudo sh dist/install.sh --server --https"
+    boot_app_server hub 10.0.0.110 "sudo sh dist/install.sh --server"
     line=$(on hub grapevine cluster invite --address 10.0.0.110:9001 --label role=web --uses 2 2>&1 | grep -o 'curl .*')
     for number in 1 2; do
         boot_bare "app$number" "10.0.0.11$number"

@@ -37,9 +37,15 @@ deliver_to() {
 image_refuses_unauthenticated_listeners() {
     create_container depot 10.0.0.101
     prints 10001 in_container depot id -u
-    exits_with 2 run_container depot serve
     exits_with 2 run_container depot peer --port 9001
     exits_with 7 is_healthy depot
+
+    create_container open 10.0.0.109
+    start_container open serve --peers 0
+    eventually prints 200 http_status open 9750/ready
+    prints 403 in_container depot curl --silent --output /dev/null --write-out '%{http_code}' http://10.0.0.109:8000/files
+    exits_with 7 in_container depot curl --silent http://10.0.0.109:9001
+    stop_container open
 }
 
 image_includes_licence_notices() {

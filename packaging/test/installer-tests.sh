@@ -9,6 +9,7 @@ INSTALLER_TESTS=(
     failed_upgrade_keeps_the_binary
     repeated_line_changes_only_what_it_is_asked_to
     installer_upgrades_a_live_deployment_of_the_last_release
+    package_upgrade_keeps_the_export_of_the_last_release
     installer_runs_a_peer_under_openrc
     hardened_machine_joins_with_a_wrapped_invitation
     retired_machine_is_told_at_once
@@ -52,8 +53,8 @@ installer_sets_up_a_server() {
     local output
     boot_bare main 10.0.0.21
     cp -r "$RELEASE"/* "$WORK/main/home/admin"
-    output=$(as_admin main "sudo sh install.sh --server")
-    grep "Set up HTTPS" <<<"$output"
+    # The tutorial's server has the default, which is HTTPS.
+    output=$(as_admin main "sudo sh install.sh --server --allow-plain-http")
     as_admin main "$(grep 'export GRAPEVINE_TOKEN=' <<<"$output")"
     prints 401 http_status main 8000/files
     prints 200 http_status main 8000/install/install.sh
@@ -139,7 +140,7 @@ repeated_line_changes_only_what_it_is_asked_to() {
     as_admin main "sudo sh install.sh --server" | { ! grep GRAPEVINE_TOKEN; }
     on main test -e /var/lib/grapevine-downloads/notes.txt
     on main test ! -e /var/lib/grapevine-downloads/grapevine_0.3.0_amd64.deb
-    as_admin main "sudo dpkg --purge grapevine && sudo sh install.sh --server" | grep "Set up HTTPS"
+    as_admin main "sudo dpkg --purge grapevine && sudo sh install.sh --server --allow-plain-http"
     prints 200 http_status main 8000/install/install.sh
     eventually is_online fresh1
     eventually is_online 'db 1'
@@ -180,6 +181,17 @@ installer_upgrades_a_live_deployment_of_the_last_release() {
     prints "$configuration" on fresh3 cat "$CONFIG"
     as_admin main "echo two >app/page && grapevine push app --wait 1m"
     prints two on fresh3 cat /srv/grapevine/app/page
+}
+
+# dpkg would replace a conffile that nobody has edited.
+package_upgrade_keeps_the_export_of_the_last_release() {
+    boot untouched 10.0.0.29
+    cp "$LAST_PACKAGE" "$WORK/untouched/root/old.deb"
+    on untouched dpkg --install /root/old.deb
+    on untouched sh -c 'dpkg --install /home/admin/grapevine_*.deb'
+    on untouched grep '^export = "/srv/grapevine"' "$CONFIG"
+    on untouched dpkg --purge grapevine
+    on untouched test ! -e /etc/grapevine
 }
 
 # The machine has BusyBox's tools and no curl, like Alpine.

@@ -33,6 +33,8 @@ deliver() {
     for name in "${@:2}"; do eventually prints "$1" on "$name" cat /srv/grapevine/ci/hello.txt; done
 }
 
+enable_export() { on "$1" sed -i 's/^#export =/export =/' "$CONFIG"; }
+
 invite() { INVITATION=$(invitation_in "$(on server grapevine cluster invite --address 10.0.0.1:9001 "$@")"); }
 
 # in_sandbox MACHINE ROLE COMMAND...: runs a command as root in the mount namespace of a service.
@@ -51,8 +53,14 @@ manual_delivers_a_file_to_three_peers() {
     INVITATION=$(invitation_in "$(follow server "Install by hand" 2)")
     for name in "${PEERS[@]}"; do follow "$name" "Install by hand" 3; done
     as_admin server "echo hello >hello.txt && grapevine push hello.txt --wait 1m" | grep '3 of 3 machines done'
-    for name in "${PEERS[@]}"; do prints hello as_admin "$name" "cat /srv/grapevine/ci/hello.txt"; done
     report "from apt install to a file on three peers: $((SECONDS - start)) s"
+
+    for name in "${PEERS[@]}"; do
+        prints "" on "$name" ls -A /srv/grapevine
+        enable_export "$name"
+        on "$name" systemctl restart grapevine-peer
+        eventually prints hello as_admin "$name" "cat /srv/grapevine/ci/hello.txt"
+    done
 }
 
 package_installs_its_files() {
@@ -125,6 +133,7 @@ tarball_runs_a_peer() {
 
 second_role_runs_beside_the_server() {
     invite
+    enable_export server
     follow server "Run a second role" 1 2 3
     deliver second server
 }
@@ -137,7 +146,7 @@ bridge_starts_without_its_broker() {
     follow relay "Run a bridge" 1 2 3
     prints 200 http_status relay 9752/health
     prints 503 http_status relay 9752/ready
-    on relay grep -z '^GRAPEVINE_AMQP_URL=amqp://' "/proc/$(property relay bridge MainPID)/environ"
+    on relay grep -z '^GRAPEVINE_AMQP_URL=amqps://' "/proc/$(property relay bridge MainPID)/environ"
 }
 
 upgrade_restarts_running_services() {
@@ -175,6 +184,7 @@ removal_keeps_the_data() {
     prints upgraded on web2 cat /srv/grapevine/ci/hello.txt
 
     follow web2 "Install by hand" 1
+    enable_export web2
     on web2 systemctl start grapevine-peer
     deliver reinstalled web2
 }

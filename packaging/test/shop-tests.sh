@@ -56,7 +56,7 @@ shop_opens_behind_two_balancers() {
     local number port
     boot_bare office 10.0.0.41
     cp -r "$RELEASE"/* "$WORK/office/home/admin"
-    as_admin office "sudo sh install.sh --server"
+    as_admin office "$(as_admin office "sudo sh install.sh --server" | client_line)"
     as_admin office "sudo grapevine user add ci --role user && export GRAPEVINE_TOKEN=\$(sudo grapevine token create ci)"
     for number in "${!TILLS[@]}"; do boot_bare "${TILLS[number]}" "10.0.0.$((42 + number))"; done
     for number in 0 1 2 3; do join_till "${TILLS[number]}"; done
@@ -65,7 +65,7 @@ shop_opens_behind_two_balancers() {
         sed 's|admin/|ci/|' | as_admin office "mkdir fleet && cat >fleet/shop.toml"
     as_admin office "sed '/^DynamicUser/d; s|shop.py|-S & /srv/shop 8080|' example/shop/shop.service >shop.service"
     as_admin office "mkdir shop && cat >shop/shop.py && printf one >shop/page && printf red >shop.env" <server/tests/it/manual/shop/shop.py
-    as_admin office "for name in fleet shop shop.env shop.service; do grapevine push \$name --wait 2m; done"
+    as_admin office "for name in fleet shop shop.env shop.service; do grapevine push \$name --public --wait 2m; done"
 
     as_admin office "grapevine machines" | grep -P '^ci/shop\.service .* shop\.toml +till1, till2, till3'
 

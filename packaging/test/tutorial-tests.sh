@@ -42,7 +42,6 @@ tutorial_installs_a_server_with_https() {
     prepare_laptop
     enter laptop "$(step "1. Install the server" 1)"
     output=$(enter control "$(step "1. Install the server" 2)")
-    exits_with 1 grep "Set up HTTPS" <<<"$output"
     line=$(client_line <<<"$output")
     pattern=$(step "1. Install the server" 3)
     grep -Ex "${pattern//…/[^ ]+}" <<<"$line"
