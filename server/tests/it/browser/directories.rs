@@ -43,8 +43,9 @@ async fn open(fleet: &Fleet, view: &str) -> Browser {
 /// Drops `paths` on the page as a file manager would.
 pub(super) async fn drop_paths(browser: &Browser, paths: &[&Path]) {
     let data = json!({"items": [], "files": paths, "dragOperationsMask": 1});
-    for kind in ["dragEnter", "dragOver", "drop"] {
-        browser.devtools("Input.dispatchDragEvent", json!({"type": kind, "x": 300, "y": 300, "data": data})).await;
+    // The pointer reaches another element at the last moment, as it does when the page is redrawn under it.
+    for (kind, y) in [("dragEnter", 5), ("dragOver", 5), ("drop", 300)] {
+        browser.devtools("Input.dispatchDragEvent", json!({"type": kind, "x": 300, "y": y, "data": data})).await;
     }
 }
 

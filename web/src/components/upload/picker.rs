@@ -27,12 +27,15 @@ pub fn UploadPicker(
     off: Signal<bool>,
 ) -> impl IntoView {
     let over = RwSignal::new(false);
-    let hovers = window_event_listener(ev::dragover, move |event: DragEvent| {
+    let accept = move |event: DragEvent| {
         if event.data_transfer().is_some_and(|data| has_files(&data)) {
             event.prevent_default();
             over.set(true);
         }
-    });
+    };
+    // The browser refuses a drop on an element that has had only `dragenter`, such as one that was just redrawn.
+    let enters = window_event_listener(ev::dragenter, accept);
+    let hovers = window_event_listener(ev::dragover, accept);
     let leaves = window_event_listener(ev::dragleave, move |event: DragEvent| {
         // `dragleave` also fires when moving between elements inside the window.
         if event.related_target().is_none() {
@@ -53,7 +56,7 @@ pub fn UploadPicker(
         }
         on_files.run(files);
     });
-    on_cleanup(move || [hovers, leaves, dropped].into_iter().for_each(WindowListenerHandle::remove));
+    on_cleanup(move || [enters, hovers, leaves, dropped].into_iter().for_each(WindowListenerHandle::remove));
     view! {
         <div class="drop" class:over=flag(move || over.get())>
             {upload_buttons(PICKER_ID, on_files, on_folder, off)}
