@@ -127,8 +127,13 @@ impl Run {
             let copied = self.writer.copy(&self.source.join(&name), &target, None)?;
             files.insert(name, copied.map_err(unreadable)?);
         }
-        if previous.is_some_and(|old| old.state.contains_key(accounts::FILE)) && !files.contains_key(accounts::FILE) {
-            return behind("the accounts");
+        if !files.contains_key(accounts::FILE) {
+            if previous.is_some_and(|old| old.state.contains_key(accounts::FILE)) {
+                return behind("the accounts");
+            }
+            if accounts::is_marked(data_dir) {
+                return Err(BackupError::AccountsMissing(data_dir.join(accounts::FILE)));
+            }
         }
         Ok(State { files, history, referenced, damage })
     }

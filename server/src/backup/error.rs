@@ -21,6 +21,8 @@ pub enum BackupError {
     OtherServer(PathBuf, PeerId),
     #[error("the server lacks {1} that the backup in {0} has; keep that backup, and choose a new directory")]
     Behind(PathBuf, &'static str),
+    #[error("the accounts file {0} is missing; put it back from a backup, or run `grapevine user remove-all`")]
+    AccountsMissing(PathBuf),
     #[error("{0} was restored, and its server has not finished recovering; back it up afterwards")]
     Recovering(PathBuf),
     #[error("another backup, verification or restore is using {0}")]

@@ -42,7 +42,7 @@ pub(super) fn follow(accounts: AccountRegistry, cluster: &Cluster, monitor: Moni
             let found = accounts.now();
             match &found {
                 Err(error @ AccountsError::Missing) => {
-                    monitor.note_refusal(ConditionCode::AccountsMissing, error.to_string())
+                    monitor.note_refusal(ConditionCode::AccountsMissing, error.to_string());
                 }
                 Ok(Some(_)) => {
                     monitor.clear_refusal(ConditionCode::AccountsMissing);

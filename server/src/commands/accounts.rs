@@ -27,7 +27,8 @@ use crate::output::Output;
 pub(super) fn run_user(command: User) -> anyhow::Result<()> {
     let dir = command.data_dir().to_owned();
     // Only the default path depends on nothing but the working directory.
-    let may_create = matches!(command, User::Add(_)) && dir != Path::new(DATA_DIR);
+    let may_create = matches!(command, User::Add(_)) && dir.strip_prefix(".").unwrap_or(&dir) != Path::new(DATA_DIR);
+    let is_new = !dir.exists();
     let (_runtime, at) = open(&dir, may_create)?;
     let mut out = Output::default();
     match command {
@@ -40,12 +41,7 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
                 packaged::command_line(&format!("token create {}", quote(flags.name.as_str())), &dir)
             )?;
             if is_first {
-                let dir = absolute(&dir)?;
-                writeln!(
-                    out,
-                    "This is the first user, so a server with the data directory {} requires tokens.",
-                    dir.display()
-                )?;
+                writeln!(out, "{}", describe_first_user(&dir, is_new)?)?;
             }
         }
         User::Change(flags) => {
@@ -60,6 +56,9 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
             let _lock = lock(&dir)?;
             at.remove_all().map_err(classify)?;
             writeln!(out, "Removed all users and tokens. The API now trusts X-User-Id from its own machine.")?;
+            if dir.join(link::FILE).exists() {
+                writeln!(out, "Stop each other host of the database, and run this command there too.")?;
+            }
         }
         User::List(_) => {
             for (user, role) in &at.now().map_err(classify)?.unwrap_or_default().users {
@@ -68,6 +67,20 @@ pub(super) fn run_user(command: User) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+fn describe_first_user(dir: &Path, is_new: bool) -> anyhow::Result<String> {
+    let path = absolute(dir)?;
+    let path = path.display();
+    Ok(if is_new {
+        format!(
+            "Created the data directory {path}. No running server has changed; one that starts there requires tokens."
+        )
+    } else if pki::admission(dir)?.is_some() {
+        format!("This is the first user, so a server in {path} requires tokens.")
+    } else {
+        format!("This is the first user, so a server in {path} requires tokens, and separate peers need a cluster.")
+    })
 }
 
 pub(super) fn run_token(command: Token) -> anyhow::Result<()> {

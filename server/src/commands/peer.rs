@@ -79,17 +79,7 @@ pub(super) async fn run(
     let deploying = Tasks::default();
     let deployer = deployments::start(&flags, &cluster, reloads, &deploying)?;
     let policy = policy(&flags, deployer.as_deref());
-    let depot = SharedBlobs::default();
-    depot.zoning().set(flags.zone.clone());
-    let transfer = data_dir.zip(transfers).map(|(dir, runtime)| TransferConfig {
-        dir: dir.join("contents"),
-        depot,
-        rules: policy.clone(),
-        runtime,
-    });
-    if let Some((dir, transfer)) = data_dir.zip(transfer.as_ref()) {
-        start_scrub(&flags.contents, dir, &transfer.depot, None, &tasks);
-    }
+    let transfer = transfers.and_then(|runtime| start_store(&flags, &policy, runtime, &tasks));
     // Disable dashboard downloads in a cluster, where only servers know each file's permissions.
     let contents = transfer.as_ref().filter(|_| cluster.role().is_none()).map(|kept| BlobStore::at(kept.dir.clone()));
     let status = status_config(&flags, &cluster, exporter.as_deref(), deployer.as_deref());
@@ -124,6 +114,15 @@ pub(super) async fn run(
     peer.leave().await;
     tasks.shut_down(SHUTDOWN_TIMEOUT).await;
     Ok(outcome?)
+}
+
+/// Returns `None` for a peer without a data directory, which stores no content.
+fn start_store(flags: &Peer, policy: &TransferPolicy, runtime: Handle, tasks: &Tasks) -> Option<TransferConfig> {
+    let dir = flags.data_dir.as_deref()?;
+    let depot = SharedBlobs::default();
+    depot.zoning().set(flags.zone.clone());
+    start_scrub(&flags.contents, dir, &depot, None, tasks);
+    Some(TransferConfig { dir: dir.join("contents"), depot, rules: policy.clone(), runtime })
 }
 
 fn refuse_catalogue(flags: &Peer) -> Result<(), BadInput> {

@@ -96,6 +96,7 @@ async fn server_that_lost_data_cannot_replace_its_backup() {
     fleet.server.stop();
     fs::remove_file(data.join("users.json")).unwrap();
     workspace.refuses(&args, "lacks the accounts");
+    workspace.refuses(&format!("backup first --data-dir {}", data.display()), "users.json is missing");
     workspace.run(&format!("user remove-all --data-dir {}", data.display()));
 
     fs::remove_file(data.join("grapevine.db")).unwrap();

@@ -416,7 +416,6 @@ mod slow {
             ("serve --no-bridge", "--amqp-url"),
             ("serve --port 9003", "--peer-port"),
             ("serve --peer-port 65533", "would need port 65537"),
-            ("serve --host 0.0.0.0", "--allow-unauthenticated"),
             ("serve --max-upload-bytes 0", "--max-upload-bytes"),
             ("serve --disk-reserve-bytes 18446744073709551615", "--disk-reserve-bytes"),
             (&format!("serve --cluster {cluster}"), "at most 64"),

@@ -218,7 +218,7 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn failures_are_hidden_from_other_users_and_forgetting_is_audited() {
-        let (fleet, hook) = (Fleet::open(0, &[]), FailingHook::new("confidential output"));
+        let (fleet, hook) = (Fleet::cluster(0, &[]), FailingHook::new("confidential output"));
         let mut peer = fleet.peer("web", &hook.flags());
         fleet.upload("confidential.txt", b"x").await;
         let is_raised =
@@ -233,12 +233,12 @@ mod slow {
         };
         let events = "/events?format=9";
         eventually("the admin sees the failure", async || {
-            send(Method::GET, events, &admin).await.text().await.unwrap().contains("confidential")
+            send(Method::GET, events, &admin).await.text().await.unwrap().contains("the hook failed")
         })
         .await;
         for path in ["/ready", "/machines", &machine, "/rollouts", events] {
             let text = send(Method::GET, path, &user).await.error_for_status().unwrap().text().await.unwrap();
-            assert!(!text.contains("confidential"), "{path}: {text}");
+            assert!(!text.contains("confidential") && !text.contains("the hook failed"), "{path}: {text}");
         }
 
         peer.kill();

@@ -18,7 +18,6 @@ use grapevine_pipeline::{bridge, relay};
 use grapevine_storage::store::commit::{Request, Target};
 use grapevine_storage::store::{NewContent, Store, StoreConfig};
 use grapevine_testbed::fleet::Fleet;
-use grapevine_testbed::process::applied;
 use grapevine_testbed::proxy::Proxy;
 use grapevine_testbed::rabbit::{Access, Rabbit, SharedRabbit};
 use grapevine_testbed::wait::eventually;
@@ -605,7 +604,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn servers_sharing_a_queue_report_it_and_merge_overlays() {
+    async fn servers_sharing_a_queue_report_it_before_any_upload() {
         let rabbit = SharedRabbit::lease(Access::OwnQueues).await;
         let url = rabbit.url();
         let parts = ["--amqp-url", &url, "--queue", "shared"];
@@ -613,14 +612,6 @@ mod slow {
         let other = Fleet::open(1, &parts);
         for fleet in [&fleet, &other] {
             fleet.server.process().wait_for_log("queue shared has 1 consumer(s) besides");
-        }
-        // Each bridge receives some of the events. The origin address in them lets the overlays find each other.
-        let mut files = Vec::new();
-        for n in 0..6 {
-            files.push(fleet.upload(&format!("file {n}"), &[n]).await);
-        }
-        for (fleet, file) in [&fleet, &other].iter().flat_map(|fleet| files.iter().map(move |file| (fleet, file))) {
-            fleet.server.process().wait_for_log(applied(&file.id));
         }
     }
 

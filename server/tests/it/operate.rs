@@ -404,7 +404,7 @@ mod slow {
         workspace.run("push cert --wait 1m");
         site.expect(1, "status shop", "3 not started; it lacks alice/key");
         site.expect(1, "status", "it lacks alice/key");
-        workspace.refuses(PUSH, "key has no version");
+        workspace.refuses(&format!("{PUSH} --public"), "key has no version");
 
         workspace.run("push key --public --wait 1m");
         site.take_reloads();
@@ -442,7 +442,7 @@ mod slow {
 
     #[tokio::test]
     async fn orders_need_their_rights_and_are_audited() {
-        let fleet = Fleet::open(0, &[]);
+        let fleet = Fleet::cluster(0, &[]);
         let site = Site::open(&fleet).await;
         let manage = |args: &str| site.workspace.run(&format!("{args} --data-dir {}", fleet.server.dir().display()));
         for user in ["root --role admin", "alice --role user", "bob --role user", "eve --role viewer"] {

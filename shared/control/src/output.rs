@@ -89,7 +89,9 @@ pub trait Quoting {
 
 impl<T: Quoting> Quoting for Option<T> {
     fn collect<'a>(&'a mut self, quotes: &mut Quotes<'a>) {
-        self.iter_mut().for_each(|it| it.collect(quotes));
+        if let Some(response) = self {
+            response.collect(quotes);
+        }
     }
 }
 

@@ -2,16 +2,19 @@
 
 use memchr::memmem;
 use shared::format::{listed, printable};
+use shared::wire::names::{EntryKind, EntryOut};
 
 /// Larger files are not searched for keys, so that a push need not read everything before it sends anything.
 pub const MAX_SEARCHED_BYTES: u64 = 256 << 10;
 
-const SECRET_NAMES: [&str; 7] = [".env", ".ssh", ".aws", ".netrc", ".pgpass", ".pypirc", ".git-credentials"];
-/// Settings such as `prod.env`, and PKCS #12 key stores.
-const SECRET_EXTENSIONS: [&str; 3] = ["env", "p12", "pfx"];
+const SECRET_NAMES: [&str; 6] = [".ssh", ".aws", ".netrc", ".pgpass", ".pypirc", ".git-credentials"];
+/// PKCS #12.
+const KEY_STORE_EXTENSIONS: [&str; 2] = [".p12", ".pfx"];
+const BACKUP_SUFFIXES: [&str; 6] = ["~", ".bak", ".backup", ".old", ".orig", ".save"];
 /// Marks a file such as `.env.example` or `.env.dist.local`, which lists variables without their values.
 const TEMPLATE_WORDS: [&str; 8] = ["example", "sample", "template", "tmpl", "tpl", "dist", "defaults", "schema"];
-/// Packages ship test keys, which are public already.
+const SEPARATORS: [char; 3] = ['.', '-', '_'];
+/// Packages ship test keys and settings, which are public already.
 const PACKAGE_DIRS: [&str; 3] = ["node_modules", "site-packages", "vendor"];
 
 const BEGIN: &[u8] = b"-----BEGIN ";
@@ -42,10 +45,22 @@ pub struct Secret {
 /// Returns whether the last component of `path` is a name under which tools keep credentials.
 pub fn has_secret_name(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    let has_extension = name.rsplit_once('.').is_some_and(|(_, extension)| SECRET_EXTENSIONS.contains(&extension));
-    let is_secret =
-        SECRET_NAMES.contains(&name.as_str()) || name.starts_with(".env.") || (has_extension && !is_in_package(path));
-    is_secret && !name.split(['.', '-', '_']).any(|word| TEMPLATE_WORDS.contains(&word))
+    let name = BACKUP_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(&name);
+
+    let is_secret = if let Some(variant) = name.strip_prefix(".env").and_then(|rest| rest.strip_prefix(SEPARATORS)) {
+        !variant.split(SEPARATORS).any(|word| TEMPLATE_WORDS.contains(&word))
+    } else if let Some(stem) = name.strip_suffix(".env") {
+        !TEMPLATE_WORDS.contains(&stem.rsplit('.').next().unwrap_or_default())
+    } else {
+        SECRET_NAMES.contains(&name) || KEY_STORE_EXTENSIONS.iter().any(|extension| name.ends_with(extension))
+    };
+    is_secret && !is_in_package(path)
+}
+
+/// Returns whether the latest version's entry exempts a secret at the same path. A symlink or an empty placeholder has
+/// passed without anyone's decision.
+pub fn exempts(published: &EntryOut) -> bool {
+    published.kind == EntryKind::Directory || published.size_bytes > 0
 }
 
 fn is_in_package(path: &str) -> bool {
@@ -57,7 +72,7 @@ pub fn is_searched(path: &str, size_bytes: u64) -> bool {
     (1..=MAX_SEARCHED_BYTES).contains(&size_bytes) && !is_in_package(path)
 }
 
-/// Looks for a key in the PEM, OpenSSH or OpenPGP format. Requires data after the header, so that code and documents
+/// Looks for a key in the PEM, OpenSSH or PGP format. Requires data after the header, so that code and documents
 /// that only mention the header do not count.
 pub fn has_private_key(bytes: &[u8]) -> bool {
     memmem::find_iter(bytes, LABEL).any(|at| {
@@ -92,13 +107,15 @@ mod tests {
 
     #[test]
     fn credential_files_are_secret_and_their_templates_are_not() {
-        for path in [".env", "api/.ENV", ".env.production", ".env.production.local", "home/.ssh", "prod.env", "a.pfx"] {
+        let secret = ".env api/.ENV .env.production.local .env-prod .env~ prod.env.bak schema-registry.env home/.ssh example.pfx";
+        for path in secret.split(' ') {
             assert!(has_secret_name(path), "{path}");
         }
-        for path in [".env.example", ".env.local.Sample", ".env.dist", ".envoy", "env", ".env/README", "a.ssh"] {
+        let harmless =
+            ".env.example .env.local.Sample .env_dist example.env .envoy env .env/README a.ssh vendor/a/.env";
+        for path in harmless.split(' ') {
             assert!(!has_secret_name(path), "{path}");
         }
-        assert!(!has_secret_name("example.env") && !has_secret_name("site-packages/a/test.p12"));
     }
 
     #[test]

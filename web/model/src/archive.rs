@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grapevine_control::secrets::{Reason, Secret, has_secret_name};
+use grapevine_control::secrets::{Reason, Secret, exempts, has_secret_name};
 use shared::wire::directory::{self, DirectoryError, Entry, GIT_DIR, Kind, MAX_ENTRIES, Rules, published_mode};
 use shared::wire::names::{EntryKind, EntryOut};
 
@@ -131,9 +131,14 @@ impl<F> Tree<F> {
                 remarks.broken.push(format!("{} → {target}", link.path));
             }
         }
-        for (path, node) in self.entries.iter().filter(|(path, _)| !known.contains(*path)) {
+        let exempt: BTreeSet<_> = latest.iter().filter(|it| exempts(it)).map(|entry| entry.path.as_str()).collect();
+        for (path, node) in &self.entries {
+            let is_known = known.contains(path);
             let path = path.join("/");
-            remarks.new.extend(node.content.is_some().then(|| path.clone()));
+            remarks.new.extend((!is_known && node.content.is_some()).then(|| path.clone()));
+            if exempt.contains(&*path) || matches!(node.kind, Kind::Symlink { .. }) {
+                continue;
+            }
             if keys.contains(&path) {
                 remarks.secrets.push(Secret { path, reason: Reason::PrivateKey });
             } else if has_secret_name(&path) && node.kind != (Kind::File { size_bytes: 0 }) {
@@ -231,7 +236,7 @@ mod tests {
             path: path.to_owned(),
             kind,
             mode: mode.to_owned(),
-            size_bytes: 0,
+            size_bytes: u64::from(kind == File),
             target: (kind == Symlink).then(|| "../run".to_owned()),
         });
         let mut tree = tree(&[".env", ".env.local", "key", "now-a-file", "run"]);

@@ -183,7 +183,8 @@ impl Session {
             None => self.refuse_second_name(&name).await?,
         }
 
-        let cache = if spooled.is_none() { Cache::of(source.contents().root()) } else { None };
+        let is_cached = spooled.is_none() && source.size_bytes() >= MIN_DELTA_BYTES;
+        let cache = if is_cached { Cache::of(source.contents().root()) } else { None };
         let prepared = Prepared { request, name, source, before, cache, spooled };
         self.screen(&prepared).await?;
 

@@ -68,7 +68,7 @@ impl Session {
         let latest = before.as_ref().filter(|before| is_directory(before));
 
         let published = self.published(latest, secrets.iter().map(|secret| secret.path.as_str()).collect()).await?;
-        secrets.retain(|secret| published.get(&secret.path).is_none_or(|entry| entry.target.is_some()));
+        secrets.retain(|secret| !published.get(&secret.path).is_some_and(secrets::exempts));
         if let Some(root) = secrets.first_mut().filter(|secret| secret.path.is_empty()) {
             root.path = request.path.display().to_string();
         }

@@ -14,7 +14,7 @@ use shared::wire::directory::{Entry, Kind};
 
 use crate::publish::cache::Cache;
 
-/// Fewer files are not worth another thread, or an entry in the cache.
+/// Fewer files are not worth another thread.
 const FILES_PER_THREAD: usize = 256;
 /// Shorter names, such as `.env` and `.venv`, often differ by one letter on purpose.
 const MIN_MISSPELT_BYTES: usize = 6;
@@ -22,12 +22,13 @@ const MIN_MISSPELT_BYTES: usize = 6;
 /// Returns the secret that a single file is, if any. `path` is `None` for a stream.
 pub(super) fn in_file(source: &Source, path: Option<&Path>, name: &str) -> Result<Option<Secret>, TreeError> {
     let has_key = !with_keys(source, &source.listed()?, None)?.is_empty();
-    let paths = path.into_iter().chain([source.contents().root(), Path::new(name)]);
+    let real = source.contents().root();
+    let mut paths = path.into_iter().chain([real, Path::new(name)]).chain(real.parent());
     let is_owner_only = |path: &Path| path.metadata().is_ok_and(|found| found.mode() & 0o044 == 0);
 
     let reason = if has_key {
         Reason::PrivateKey
-    } else if paths.filter_map(Path::to_str).any(has_secret_name) {
+    } else if paths.any(is_named_as_secret) {
         Reason::Name
     } else if path.is_some_and(is_owner_only) {
         Reason::OwnerOnly
@@ -45,7 +46,15 @@ pub(super) fn in_directory(
     cache: Option<&Cache>,
 ) -> Result<Vec<Secret>, TreeError> {
     let keys = with_keys(source, entries, cache)?;
-    let root = source.contents().root().to_string_lossy();
+    let root = source.contents().root();
+    let has_secret_target = |path: &str| {
+        let location = root.join(path);
+        location.is_symlink() && location.canonicalize().is_ok_and(|target| is_named_as_secret(&target))
+    };
+    let is_named = |path: &str| match path {
+        "" => is_named_as_secret(root),
+        _ => has_secret_name(path) || (source.follows_links() && has_secret_target(path)),
+    };
 
     let secret = |Listed { entry, offset, .. }: &Listed| {
         let path = String::from_utf8_lossy(&entry.path);
@@ -53,7 +62,7 @@ pub(super) fn in_directory(
         let has_content = entry.kind == Kind::Directory || entry.size_bytes() > 0;
         let reason = if keys.contains(offset) {
             Reason::PrivateKey
-        } else if has_content && has_secret_name(if path.is_empty() { &root } else { &path }) {
+        } else if has_content && is_named(&path) {
             Reason::Name
         } else if source.is_ignored_by_git(&entry.path) {
             Reason::IgnoredByGit
@@ -65,6 +74,11 @@ pub(super) fn in_directory(
         Some(Secret { path: path.into_owned(), reason })
     };
     Ok(entries.iter().filter_map(secret).collect())
+}
+
+/// The directories above a source are no part of it, so none of them counts as a package.
+fn is_named_as_secret(location: &Path) -> bool {
+    location.file_name().is_some_and(|name| has_secret_name(&name.to_string_lossy()))
 }
 
 /// Returns whether `pattern` would match `entry` but for its case, or one wrong, missing or swapped letter.
@@ -85,7 +99,6 @@ fn nearly_excludes(pattern: &str, entry: &Entry) -> bool {
 fn with_keys(source: &Source, entries: &[Listed], cache: Option<&Cache>) -> Result<HashSet<u64>, TreeError> {
     let is_searched = |it: &&Listed| is_searched(&String::from_utf8_lossy(&it.entry.path), it.entry.size_bytes());
     let files: Vec<_> = entries.iter().filter(is_searched).collect();
-    let cache = cache.filter(|_cache| files.len() > FILES_PER_THREAD);
     let keyless = cache.map(Cache::load_keyless).unwrap_or_default();
     let is_unknown = |file: &&Listed| file.stamp.is_none_or(|stamp| !keyless.contains(&stamp));
     let unknown: Vec<_> = files.iter().copied().filter(is_unknown).collect();

@@ -81,11 +81,16 @@ impl Source {
         self.omits_git
     }
 
+    pub fn follows_links(&self) -> bool {
+        self.contents.follow_links
+    }
+
     pub fn unmatched_exclusions(&self) -> &[String] {
         &self.warnings.unmatched
     }
 
-    /// Returns whether the exclusions include a `.gitignore`, and another one ignores the entry at `path`.
+    /// Returns whether the exclusions include a `.gitignore`, and another one ignores the entry at `path` but not its
+    /// directory.
     pub fn is_ignored_by_git(&self, path: &[u8]) -> bool {
         self.warnings.ignored.contains(path)
     }

@@ -62,7 +62,14 @@ impl Rights {
             return Ok(false);
         }
 
-        for Companion { name, file, .. } in state.swarm.fleet().companions(names) {
+        // A stored failure outlasts the machine's report, which tells what else the command could read.
+        let companions = state.swarm.fleet().companions(names);
+        let is_owner = |file: &FileRecord| self.identity.as_ref().is_none_or(|caller| caller.user == file.owner);
+        if companions.is_empty() {
+            return Ok(file.is_some_and(is_owner));
+        }
+
+        for Companion { name, file, .. } in companions {
             let Some(name) = name else { return Ok(false) };
             if !self.may_download(state, &name.owner, name.name.as_str(), file.as_ref()).await? {
                 return Ok(false);

@@ -257,3 +257,18 @@ fn capture(child: &mut Child) -> io::Result<(OutputTail, OutputTail)> {
         OutputTail::new(stderr.into_owned_fd()?, io::stderr())?,
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use grapevine_control::output::message_without_output;
+
+    use super::Step::{Check, Drain, Health, Ready, Reload, Stop, Undrain};
+
+    #[test]
+    fn server_finds_the_output_of_each_step() {
+        for step in [Check, Drain, Reload, Health, Undrain, Ready, Stop] {
+            let shown = message_without_output(&format!("{}: PASSWORD=x", step.name()));
+            assert!(!shown.contains("PASSWORD"), "{shown}");
+        }
+    }
+}

@@ -149,7 +149,7 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn sign_in_keeps_a_deep_link_and_an_alarm_names_another_owners_rollout() {
-        let fleet = Fleet::open(0, &[]);
+        let fleet = Fleet::cluster(0, &[]);
         let hook = FailingHook::new("syntax error");
         let _peer = fleet.peer("web-1", &hook.flags());
         let file = fleet.upload("nginx.conf", b"broken").await;

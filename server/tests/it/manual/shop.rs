@@ -185,7 +185,7 @@ async fn open(fleet: &Fleet, definition: &str, ports: [[u16; 3]; MACHINES]) -> S
     shop.define(definition, 0);
     let report = shop.push("shop/page", "one", "shop --wait 2m", 0);
     assert!(report.contains("4 of 4 machines done") && report.contains("because it lacks alice/shop.env"), "{report}");
-    shop.push("shop.env", "red", "shop.env --wait 2m", 0);
+    shop.push("shop.env", "red", "shop.env --public --wait 2m", 0);
     assert_eq!(shop.take_restarts(), [1; 4], "the first start");
     for _ in 1..MACHINES {
         shop.add_proxy().await;

@@ -72,7 +72,7 @@ mod slow {
                 workspace.refuses(&format!("{command} {name}"), &format!("no file named {name}; list names"));
             }
         }
-        assert!(workspace.expect(0, "push app --name alice/site --user bob").stderr.contains("pass --user alice"));
+        workspace.refuses("push app --name alice/site --user bob", "pass --user alice");
 
         for name in ["alice/notes", "notes", "alice/notes"] {
             workspace.run(&format!("push app --name {name}"));
@@ -83,7 +83,7 @@ mod slow {
 
     #[tokio::test]
     async fn admin_addresses_other_owners_and_the_audit_log_names_both() {
-        let fleet = Fleet::open(0, &[]);
+        let fleet = Fleet::cluster(0, &[]);
         let workspace = Workspace::new(&fleet);
         let _web = fleet.peer("web", &["--deploy", &format!("ci/site={}", workspace.path("live").display())]);
         fleet.wait_for_machine("web", MachineState::Online).await;

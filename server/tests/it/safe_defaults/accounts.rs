@@ -81,6 +81,7 @@ fn account_commands_create_nothing_in_the_wrong_directory() {
     workspace.write("project/README", "not a data directory");
     for args in [
         "user add ann --role admin",
+        "user add ann --role admin --data-dir ./grapevine-data",
         "user list",
         "token create ann",
         "token list --data-dir absent",

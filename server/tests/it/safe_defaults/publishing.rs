@@ -1,7 +1,7 @@
 //! What `push` refuses to send to every machine.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::{Fleet, form};
@@ -84,13 +84,44 @@ fn single_file_is_judged_by_its_name_content_and_mode() {
 }
 
 #[test]
+fn secret_does_not_hide_behind_a_placeholder_or_a_symlink() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    workspace.write("site/.env", "");
+    workspace.run("push site");
+    workspace.write("site/.env", "PASSWORD=hunter2");
+    workspace.refuses("push site", "would get .env. Nothing");
+
+    workspace.write("other/page", "text");
+    symlink("../site/.env", workspace.path("other/settings")).unwrap();
+    workspace.refuses("push other --follow-links", "would get settings. Nothing");
+    workspace.write(".aws/credentials", "text");
+    workspace.refuses("push .aws/credentials", "would get .aws/credentials. Nothing");
+}
+
+#[test]
+fn ignored_directory_needs_one_decision() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    for (path, text) in [(".gitignore", "*.log"), ("venv/.gitignore", "lib*"), ("venv/lib/liba", "")] {
+        workspace.write(&format!("site/{path}"), text);
+    }
+    let push = "push site --exclude-from site/.gitignore";
+    workspace.refuses(push, "would get venv/lib (which another .gitignore ignores). Nothing");
+    workspace.run(&format!("{push} --public"));
+
+    workspace.write("site/venv/lib/libb", "");
+    workspace.run(push);
+}
+
+#[test]
 fn cache_hides_no_key_that_replaces_a_searched_file() {
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
-    for number in 0..300 {
-        workspace.write(&format!("site/{number}"), "x".repeat(KEY.len()));
-    }
+    workspace.write("site/large", vec![0; 1 << 20]);
+    workspace.write("site/7", "x".repeat(KEY.len()));
     workspace.run("push site");
+    assert!(workspace.path("cache").exists());
     workspace.run("push site --name copy");
 
     workspace.write("site/7", KEY);

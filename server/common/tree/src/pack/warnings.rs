@@ -20,7 +20,7 @@ pub(super) struct Warnings {
     pub(super) ineffective: Examples,
     pub(super) strays: Examples,
     pub(super) tracked: Examples,
-    /// The paths that git ignores because of a `.gitignore` that the push does not name.
+    /// The paths that git ignores because of a `.gitignore` that the push does not name, without those inside them.
     pub(super) ignored: BTreeSet<Vec<u8>>,
     absolute_links: Examples,
     dead_links: Examples,
@@ -40,7 +40,8 @@ impl Warnings {
     /// Examines an entry of the directory at the canonical `root`.
     pub(super) fn inspect(&mut self, entry: &Entry, root: &Path, filter: &Filter) {
         let path = Path::new(OsStr::from_bytes(if entry.path.is_empty() { b"." } else { &entry.path }));
-        if self.is_ignored_by_git(entry, root, filter) {
+        let is_ignored = |ancestor: &Path| self.ignored.contains(ancestor.as_os_str().as_bytes());
+        if !path.ancestors().any(is_ignored) && self.is_ignored_by_git(entry, root, filter) {
             self.ignored.insert(entry.path.clone());
         }
         let needed = match &entry.kind {

@@ -51,7 +51,8 @@ impl Exposure {
 
     /// Raises the condition before the first client is refused, if the listener is meant for other machines.
     pub(crate) fn announce(&self, requires_auth: bool) {
-        if !self.config.local_only && !(requires_auth && self.config.proxies.is_configured()) {
+        let is_behind_proxy = requires_auth && self.config.proxies.is_configured();
+        if !self.config.local_only && !is_behind_proxy {
             self.refusal(requires_auth);
         }
     }
