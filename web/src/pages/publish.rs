@@ -96,15 +96,6 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         form.is_public.set(event_target_checked(&event));
         form.reset(Step::Editing);
     };
-    let outcome = move || match form.step.get() {
-        Step::Editing => ().into_any(),
-        Step::Comparing(files) => {
-            let read = (files > 0).then(|| format!(" {files} files read"));
-            view! { <p class="muted" role="status">"Comparing with the latest version…"{read}</p> }.into_any()
-        }
-        Step::Refused(reason) => view! { <p class="error" role="alert">{reason}</p> }.into_any(),
-        Step::Reviewed(review) => review.view(),
-    };
     view! {
         <dialog class="publish" aria-labelledby="publish-title" data-testid="publish" node_ref=form.dialog on:close=move |_| uploads.remove_draft(number)>
             <form on:submit=submit>
@@ -122,7 +113,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
                     {(!is_promotion).then(|| choosers("publish-input", on_files, on_folder, session.stale.into()))}
                     <span class="name">{text(chosen)}</span>
                 </div>
-                {dynamic(outcome)}
+                {dynamic(move || outcome(form.step.get()))}
                 <div class="deeds">
                     <button type="submit" class="primary">{text(move || if is_reviewed() { format!("{verb} now") } else { "Preview".to_owned() })}</button>
                     <button type="button" on:click=click(move |_| form.close())>"Cancel"</button>
@@ -131,6 +122,18 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         </dialog>
     }
     .into_any()
+}
+
+fn outcome(step: Step) -> AnyView {
+    match step {
+        Step::Editing => ().into_any(),
+        Step::Comparing(files) => {
+            let read = (files > 0).then(|| format!(" {files} files read"));
+            view! { <p class="muted" role="status">"Comparing with the latest version…"{read}</p> }.into_any()
+        }
+        Step::Refused(reason) => view! { <p class="error" role="alert">{reason}</p> }.into_any(),
+        Step::Reviewed(review) => review.view(),
+    }
 }
 
 /// Fills the form with what is dropped on the page.
