@@ -52,8 +52,7 @@ manual_delivers_a_file_to_three_peers() {
     for name in server "${PEERS[@]}"; do follow "$name" "Install by hand" 1; done
     INVITATION=$(invitation_in "$(follow server "Install by hand" 2)")
     for name in "${PEERS[@]}"; do follow "$name" "Install by hand" 3; done
-    as_admin server "echo hello >hello.txt && grapevine push hello.txt --wait 1m" | grep '3 of 3 machines done'
-    report "from apt install to a file on three peers: $((SECONDS - start)) s"
+    as_admin server "echo hello >hello.txt && grapevine push hello.txt --wait 1m"
 
     for name in "${PEERS[@]}"; do
         prints "" on "$name" ls -A /srv/grapevine
@@ -61,6 +60,8 @@ manual_delivers_a_file_to_three_peers() {
         on "$name" systemctl restart grapevine-peer
         eventually prints hello as_admin "$name" "cat /srv/grapevine/ci/hello.txt"
     done
+    as_admin server "grapevine status hello.txt --wait 1m" | grep '3 of 3 machines done'
+    report "from apt install to a file on three peers: $((SECONDS - start)) s"
 }
 
 package_installs_its_files() {
