@@ -12,7 +12,7 @@ INSTALLED = $(DESTDIR)$(PREFIX)/bin/grapevine
 help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "make %-15s %s\n", $$1, $$2 }'
 
-setup: ## install the WASM target and wasm-opt (undo: scripts/wasm-setup.sh --undo)
+setup: ## install the WASM target and wasm-opt (undo: scripts/wasm-setup.sh --undo-all)
 	@scripts/wasm-setup.sh
 
 build: ## build the optimised binary with the dashboard: target/release/grapevine
@@ -106,7 +106,7 @@ bench-shared: build ## benchmark servers on PostgreSQL and S3; with OLDER=BINARY
 	@scripts/test-setup.sh
 	@cargo bench -p grapevine-backends --bench shared_storage -- "$(abspath $(RELEASE))" $(abspath $(OLDER))
 
-bench-report: build ## benchmark the overlay over TCP and write target/bench-report/report.md (25 minutes; needs node, and root and nft for partitions)
+bench-report: build ## benchmark the overlay over TCP and write target/bench-report/report.md (25 minutes; needs Node.js 26, and root and nft for partitions)
 	@node scripts/bench-report.mjs $(RUNS)
 
 fix: ## format the code and apply clippy's fixes

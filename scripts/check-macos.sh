@@ -8,13 +8,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 TARGET=aarch64-apple-darwin
 
-if ! add_std "$TARGET" && ! add_conda_component "rust-std-$TARGET"; then
-    conda_install rust-macos rust "rust-std-$TARGET" ||
-        die "failed to install the standard library for macOS; run 'rustup target add $TARGET', or install micromamba"
-    export RUSTC=$TOOLS/rust-macos/bin/rustc PATH=$TOOLS/rust-macos/bin:$PATH
-fi
+add_target "$TARGET" || die "failed to install the standard library for macOS; run 'rustup target add $TARGET', or install micromamba"
 
 # Nothing is linked, so the C libraries need no cross compiler.
 export CC_aarch64_apple_darwin=true CXX_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true
 # With the packages of `make run`, the check shares that build's macros and build scripts.
-counted "macOS" cargo check --locked --keep-going --target "$TARGET" --package server --package grapevine-test-features --bin grapevine
+with_compiler_for "$TARGET" counted "macOS" cargo check --locked --ignore-rust-version --keep-going \
+    --target "$TARGET" --package server --package grapevine-test-features --bin grapevine

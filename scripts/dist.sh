@@ -25,11 +25,6 @@ install_zig() {
         cp "$REQUIREMENTS" "$ZIG/installed.txt"
 }
 
-install_std_source() {
-    [ -d "$(rustc --print sysroot)/lib/rustlib/src/rust/library" ] || add_conda_component rust-src ||
-        die "rustup cannot add the musl targets, and the compiler lacks the standard library's source; install rust-src"
-}
-
 # build TARGET
 build() (
     local command=(counted "$1" cargo-zigbuild rustc --locked --release --package server --bin grapevine --target "$1")
@@ -38,9 +33,10 @@ build() (
     export TARGET_CFLAGS=-g0
     local keep_symbols=-Cstrip=none
     if add_std "$1"; then "${command[@]}" -- "$keep_symbols"; return; fi
-    install_std_source
+    add_conda_component rust-src || die "rustup cannot add $1; install micromamba to build it with conda-forge's Rust"
     # A standard library that is built here has no start files, so Zig supplies those of its musl.
-    RUSTC_BOOTSTRAP=1 "${command[@]}" -Zbuild-std -- "$keep_symbols" -Clink-self-contained=no
+    RUSTC_BOOTSTRAP=1 with_compiler_for "$1" \
+        "${command[@]}" --ignore-rust-version -Zbuild-std -- "$keep_symbols" -Clink-self-contained=no
 )
 
 [ $# -gt 0 ] || set -- x86_64 aarch64

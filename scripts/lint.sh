@@ -64,7 +64,8 @@ stage "ruff and mypy" check_python
 stage "features" scripts/check-features.sh
 stage "clippy" cargo clippy --workspace --exclude web --all-targets -- -D warnings
 # The profile shares compiled macros with the dashboard of the tests. Without debug assertions, the code is that of a release.
-stage "clippy (WASM)" cargo clippy -p web --target wasm32-unknown-unknown --profile wasm-quick \
+stage "clippy (WASM)" with_compiler_for wasm32-unknown-unknown \
+    cargo clippy --ignore-rust-version -p web --target wasm32-unknown-unknown --profile wasm-quick \
     --config profile.wasm-quick.package.web.debug-assertions=false --lib --bins -- -D warnings
 stage "clippy (bundler)" cargo clippy --release --manifest-path scripts/pack/Cargo.toml \
     --target-dir "${CARGO_TARGET_DIR:-target}/pack" -- -D warnings

@@ -7,13 +7,12 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
 
 # .github/workflows/release-check.yml has a job for each part.
-PARTS=(deny advisories oldest-rust macos dashboard compat packages)
+PARTS=(deny advisories macos dashboard compat packages)
 
 run_part() {
     case $1 in
         deny) scripts/check-dependencies.sh bans licenses sources ;;
         advisories) scripts/check-dependencies.sh advisories ;;
-        oldest-rust) scripts/check-oldest-rust.sh ;;
         macos) scripts/check-macos.sh ;;
         dashboard) scripts/test-dashboard.sh ;;
         compat) scripts/compat.sh ;;

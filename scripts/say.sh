@@ -28,11 +28,9 @@ stage() {
     say "$name: finished in $((SECONDS - start)) s"
 }
 
-oldest_rust() { sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml; }
-
 require_rust() {
     local oldest found
-    oldest=$(oldest_rust)
+    oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
     read -r _ found _ < <(rustc --version 2>/dev/null) || die "Grapevine needs Rust $oldest or later; install it from https://rustup.rs"
     printf '%s\n' "$oldest" "$found" | sort -CV ||
         die "Grapevine needs Rust $oldest or later, but rustc is $found; run 'rustup update', or install Rust from https://rustup.rs"

@@ -14,8 +14,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # Where the tests look for it: CARGO_TARGET_TMPDIR.
 AXE=${CARGO_TARGET_DIR:-target}/tmp/axe
-AXE_VERSION=4.14.1
-AXE_SHA256=e6b0ce02b84d892e2e33e403485e7f3d6c29e2be6df65daf44d89ba564139745
+AXE_VERSION=4.14.2
+AXE_SHA256=e371a5d1ea99627ab4c1a55c4bcea983e309887f5e86d91472c28a56c84f4d5c
 
 have_axe() { [ -e "$AXE/axe.min.js" ] && [ "$(cat "$AXE/version" 2>/dev/null)" = "$AXE_VERSION" ]; }
 

@@ -3,6 +3,7 @@
 
 TOOLS=${XDG_DATA_HOME:-$HOME/.local/share}/grapevine-tools
 CONDA_FORGE=https://conda.anaconda.org/conda-forge
+CONDA_RUST_VERSION=1.96.0 # its latest
 NEXTEST_VERSION=0.9.132
 . scripts/prerequisites.sh
 PATH=$TOOLS/trunk/bin:$TOOLS/cargo-nextest/bin:$TOOLS/actionlint/bin:$TOOLS/cargo-deny/bin:$UNPACKED/bin:$PATH
@@ -26,20 +27,39 @@ conda_install() {
     micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "${@:2}" >/dev/null && touch "$prefix/.installed"
 }
 
-have_std() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*.rlib" >/dev/null; }
+have_std() { compgen -G "$("${RUSTC:-rustc}" --print target-libdir --target "$1")/libstd-*.rlib" >/dev/null; }
+
+# within SECONDS COMMAND...: macOS has no `timeout`, so the command has no limit there.
+within() { if have timeout; then timeout "$@"; else "${@:2}"; fi; }
 
 # add_std TARGET: succeeds if the compiler has a standard library for TARGET, or rustup can add one.
 add_std() {
-    have_std "$1" || { [ -z "${WASM_NO_RUSTUP:-}" ] && have rustup && timeout 300 rustup target add "$1" >/dev/null 2>&1; }
+    have_std "$1" || {
+        [ -z "${WASM_NO_RUSTUP:-}" ] && have rustup && say "rustup target add $1" &&
+            within 300 rustup target add "$1" >/dev/null 2>&1 && have_std "$1"
+    }
 }
 
-# add_conda_component PACKAGE: fails unless the compiler is the one from conda-forge.
+# add_conda_component PACKAGE: installs conda-forge's Rust with this component. Fails without micromamba.
 add_conda_component() {
-    [ "$(rustc --print sysroot)" -ef "$TOOLS/rust" ] || return 1
+    local version=$CONDA_RUST_VERSION
+    conda_install rust --no-deps "rust=$version" "rust-std-$(rustc --print host-tuple)=$version" "$1=$version" || return
+    compgen -G "$TOOLS/rust/conda-meta/$1-$version-*.json" >/dev/null && return
     say "installing $1 from conda-forge"
-    micromamba install -q -y -p "$TOOLS/rust" --override-channels -c conda-forge --no-deps \
-        "$1=$(rustc --version | cut -d ' ' -f 2)" >/dev/null
+    micromamba install -q -y -p "$TOOLS/rust" --override-channels -c conda-forge --no-deps "$1=$version" >/dev/null
 }
+
+# with_compiler_for TARGET COMMAND...: runs the command with conda-forge's Rust if the user's lacks TARGET.
+# That Rust may be older than Cargo.toml requires, so Cargo needs --ignore-rust-version.
+with_compiler_for() {
+    if have_std "$1"; then "${@:2}"; return; fi
+    PATH=$TOOLS/rust/bin:$PATH RUSTC=$TOOLS/rust/bin/rustc RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/conda-rustc.sh "${@:2}"
+}
+
+can_compile_for() { with_compiler_for "$1" have_std "$1" 2>/dev/null; }
+
+# add_target TARGET: provides a compiler for with_compiler_for.
+add_target() { can_compile_for "$1" || add_std "$1" || add_conda_component "rust-std-$1"; }
 
 # download_package NAME VERSION BUILD SHA256: unpacks the programs of a package for x86-64 into $TOOLS/NAME.
 download_package() (

@@ -18,6 +18,7 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/say.sh
+. scripts/tools.sh
 . scripts/progress.sh
 TARGET=wasm32-unknown-unknown
 PROFILE=wasm-release
@@ -47,7 +48,7 @@ edit() {
 fingerprint() {
     {
         echo "$PROFILE"
-        rustc -V
+        with_compiler_for "$TARGET" rustc -V
         if [ "$PROFILE" = wasm-release ]; then wasm-opt --version; fi
         find web demo shared/src shared/Cargo.toml shared/control scripts/web-build.sh scripts/pack Cargo.toml Cargo.lock \
             -path web/dist -prune -o -type f -print0 |
@@ -72,18 +73,20 @@ compile() {
     # By relocations it can be told which code is whose.
     local flags=()
     [ "$PROFILE" != wasm-release ] || flags=(-Clink-arg=--emit-relocs)
-    counted "dashboard" cargo rustc --locked --package web --bin web --target "$TARGET" --profile "$PROFILE" -- ${flags[@]+"${flags[@]}"}
+    with_compiler_for "$TARGET" counted "dashboard" \
+        cargo rustc --locked --ignore-rust-version --package web --bin web --target "$TARGET" --profile "$PROFILE" -- ${flags[@]+"${flags[@]}"}
 }
 
 tool() {
     local features=()
     [ "$PROFILE" = wasm-release ] || features=(--no-default-features)
-    RUSTC_WRAPPER=$PWD/scripts/bundler-rustc.sh counted "bundler" \
-        cargo build --locked --profile "$TOOL_PROFILE" --manifest-path scripts/pack/Cargo.toml \
+    counted "bundler" cargo build --locked --profile "$TOOL_PROFILE" --manifest-path scripts/pack/Cargo.toml \
         --target-dir "$TARGET_DIR/pack" ${features[@]+"${features[@]}"}
 }
 
 need cargo
+can_compile_for "$TARGET" ||
+    die "the dashboard needs the $TARGET target; run 'rustup target add $TARGET', or 'make setup' in a checkout"
 case $ONLY in compile | tool) "$ONLY"; exit ;; esac
 [ "$PROFILE" != wasm-release ] || { need wasm-opt && need gzip; }
 print=$(fingerprint)

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::{env, fs, io};
 
-const WASM_TARGET: &str = "wasm32-unknown-unknown";
 /// Older versions of `wasm-opt` succeed but produce a module that browsers reject.
 const MIN_WASM_OPT: u32 = 116;
 /// Inputs of the dashboard build, relative to the workspace root.
@@ -88,38 +87,17 @@ fn build_dashboard(root: &Path, out: &Path) -> io::Result<PathBuf> {
     for variable in ["CARGO_ENCODED_RUSTFLAGS", "CARGO_BUILD_TARGET", "RUSTC_WORKSPACE_WRAPPER"] {
         build.env_remove(variable);
     }
-    let status = build.env("RUSTC", wasm_compiler()?).stdout(io::stderr()).status();
-    match status {
+    match build.stdout(io::stderr()).status() {
         Ok(status) if status.success() => Ok(dist),
         Ok(status) => Err(io::Error::other(format!("failed to build the dashboard ({status})"))),
         Err(error) => Err(io::Error::other(format!("failed to run bash: {error}; run `apt-get install bash`"))),
     }
 }
 
-/// Finds a compiler with the WASM standard library: cargo's own, or a fallback installed by `make setup`.
-fn wasm_compiler() -> io::Result<String> {
-    let has_target = |rustc: &String| {
-        stdout(rustc, &["--print", "target-libdir", "--target", WASM_TARGET])
-            .is_some_and(|dir| Path::new(dir.trim()).is_dir())
-    };
-    let data_home = env::var("XDG_DATA_HOME").or_else(|_unset| env::var("HOME").map(|home| home + "/.local/share"));
-    let conda = data_home.map(|dir| dir + "/grapevine-tools/rust/bin/rustc");
-    env::var("RUSTC").into_iter().chain(conda).chain(["/usr/bin/rustc".to_owned()]).find(has_target).ok_or_else(|| {
-        io::Error::other(format!(
-            "the dashboard needs the {WASM_TARGET} target; run `rustup target add {WASM_TARGET}` \
-             (without rustup: `make setup` in a checkout)"
-        ))
-    })
-}
-
 fn has_wasm_opt() -> bool {
-    let output = stdout("wasm-opt", &["--version"]).unwrap_or_default();
-    output.split_whitespace().find_map(|word| word.parse::<u32>().ok()).is_some_and(|found| found >= MIN_WASM_OPT)
-}
-
-fn stdout(program: &str, args: &[&str]) -> Option<String> {
-    let output = Command::new(program).args(args).output().ok().filter(|output| output.status.success())?;
-    String::from_utf8(output.stdout).ok()
+    let output = Command::new("wasm-opt").arg("--version").output().map_or_default(|output| output.stdout);
+    let version = String::from_utf8_lossy(&output).split_whitespace().find_map(|word| word.parse::<u32>().ok());
+    version.is_some_and(|found| found >= MIN_WASM_OPT)
 }
 
 /// Excludes hidden files and the compressed variants of other files.

@@ -14,7 +14,7 @@ jobs:
     timeout-minutes: 90
     # The scripts install Debian's packages, and some tests mount file systems and create network namespaces.
     container:
-      image: rust:1.96-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --shm-size 2g
       # The container's own files are on overlayfs, where a peer cannot tell that a file is open.
       volumes: ['/tmp']

@@ -11,12 +11,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [deny, advisories, oldest-rust, macos, dashboard, compat, packages]
+        part: [deny, advisories, macos, dashboard, compat, packages]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The package test needs Debian, and boots systemd in namespaces.
     container:
-      image: rust:1.96-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged --shm-size 2g
       # Its overlay mounts cannot be on the container's own overlayfs.
       volumes: ['/tmp', '/var/tmp']

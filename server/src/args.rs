@@ -452,7 +452,7 @@ mod tests {
         "gv1.DjEyNy4wLjAuMTo5MTAxBGhvbWXJrhVjA9lg22eVSaTMwA6Qc5IAoYPr90ew3VL-sbliF_BeDVr6snMjJevQdVTeSHY";
 
     fn check_examples(command: &clap::Command, path: &str) {
-        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+        let help = command.get_after_help().map_or_default(ToString::to_string);
         let (_, examples) = help.split_once("Examples:\n").unwrap_or_default();
         assert!(!examples.is_empty(), "`{path}` has no example");
         for example in examples.lines().map(str::trim) {

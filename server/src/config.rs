@@ -435,7 +435,7 @@ impl Layers<'_> {
         // clap displays positional arguments as <NAME>.
         let flag = arg.split_whitespace().next().unwrap_or_default().trim_start_matches("--");
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
-        let reason = error.source().map(ToString::to_string).unwrap_or_default();
+        let reason = error.source().map_or_default(ToString::to_string);
         let source = self.source_of(&flag, &value, &reason).map(|source| format!(" (from {source})"));
         // A deployment's text shows which of several is invalid, so it stays unless it has headers.
         let hides_value = if ["service", "deploy"].contains(&flag.as_str()) {

@@ -91,7 +91,7 @@ fn manifests_in(dir: &str) -> Vec<String> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join(dir);
     let crates = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).chain([dir]);
     let manifests: Vec<_> = crates.filter_map(|dir| fs::read_to_string(dir.join("Cargo.toml")).ok()).collect();
-    assert!(!manifests.is_empty());
+    assert_ne!(manifests.len(), 0);
     manifests
 }
 

@@ -100,16 +100,22 @@ macro_rules! text_id {
 text_id!(
     /// An opaque file ID, stable across versions and deletion. The API generates `UUIDv7` values; `--inject` accepts
     /// any string.
-    FileId, "a file id", 128
+    FileId,
+    "a file id",
+    128
 );
 text_id!(
     /// The name that identifies a user.
-    UserId, "a user id", 128
+    UserId,
+    "a user id",
+    128
 );
 
 text_id!(
     /// The name of a cluster. Peers reject connections from other clusters.
-    ClusterName, "a cluster name", 64
+    ClusterName,
+    "a cluster name",
+    64
 );
 
 impl Default for ClusterName {
@@ -271,19 +277,23 @@ macro_rules! hash_id {
 
 hash_id!(
     /// A peer's address-independent ID: the hash of its public key.
-    PeerId, "a peer id"
+    PeerId,
+    "a peer id"
 );
 hash_id!(
     /// The BLAKE3 hash of a file's content.
-    ContentHash, "a content hash"
+    ContentHash,
+    "a content hash"
 );
 hash_id!(
     /// The BLAKE3 hash of a manifest's root.
-    ManifestHash, "a manifest hash"
+    ManifestHash,
+    "a manifest hash"
 );
 hash_id!(
     /// The BLAKE3 hash of a chunk.
-    ChunkHash, "a chunk hash"
+    ChunkHash,
+    "a chunk hash"
 );
 
 #[cfg(test)]

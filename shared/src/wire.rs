@@ -6,6 +6,7 @@
 pub mod accounts;
 pub mod advert;
 pub mod backup;
+pub mod binary;
 pub mod broadcast;
 pub mod census;
 pub mod checksummed;

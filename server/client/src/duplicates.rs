@@ -26,7 +26,7 @@ impl<'a> Duplicates<'a> {
     }
 
     pub(crate) fn cell(&self, id: &str) -> String {
-        self.0.get(id).map(|remark| format!("{id}{remark}")).unwrap_or_default()
+        self.0.get(id).map_or_default(|remark| format!("{id}{remark}"))
     }
 
     /// Says how to choose a file, if that is necessary.

@@ -201,7 +201,7 @@ fn row(machine: &MachineOut, now: Timestamp) -> [String; 11] {
         or_dash(describe_disks(disks).or_else(|| machine.free_bytes.map(format::bytes))),
         // A drained machine is done with none of its names, even if it has their latest versions.
         or_dash(if machine.drain.is_some() { None } else { machine.files_behind.map(|count| count.to_string()) }),
-        zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+        zone.as_ref().map_or_default(ToString::to_string),
         labels.to_string(),
         notes(machine),
     ]

@@ -26,7 +26,7 @@ pub(crate) struct Patience {
 
 impl Patience {
     pub(crate) fn remaining(self) -> Duration {
-        self.limit.saturating_sub(self.since.map(|since| since.elapsed()).unwrap_or_default())
+        self.limit.saturating_sub(self.since.map_or_default(|since| since.elapsed()))
     }
 }
 

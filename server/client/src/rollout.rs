@@ -91,7 +91,7 @@ fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
     let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name));
     let halted = halted.or_else(|| stages.blocked.as_ref().map(|wait| report::describe_wait(wait, Waiter::Release)));
-    let halted = halted.map(|reason| format!("; {reason}")).unwrap_or_default();
+    let halted = halted.map_or_default(|reason| format!("; {reason}"));
     Some(printable(&format!("{name}: not yet reverted to {}: {}{halted}", stages.revert_targets(), listed(names))))
 }
 
@@ -112,11 +112,8 @@ pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
         },
         (trying, _) => format!("; trying {}", listed(trying)),
     };
-    let blocked = stages
-        .blocked
-        .as_ref()
-        .map(|wait| format!("; {}", report::describe_wait(wait, Waiter::Release)))
-        .unwrap_or_default();
+    let blocked =
+        stages.blocked.as_ref().map_or_default(|wait| format!("; {}", report::describe_wait(wait, Waiter::Release)));
     let counts = format!("passed on {healthy} of {}{failed}{trying}{blocked}", counted(*machines as u64, "machine"));
     let state = match stages.state {
         StagesState::Running => format!("{position}: {counts}"),

@@ -97,5 +97,5 @@ pub fn drain_progress(MachineOut { name, state, drain, .. }: &MachineOut) -> Str
     };
     let is_waiting = drain.state == DrainState::Draining && drain.wait.is_some();
     let word = if is_waiting { "waiting to drain" } else { drain.state.word() };
-    printable(&format!("{name}: {word}{}", detail.map(|it| format!("; {it}")).unwrap_or_default()))
+    printable(&format!("{name}: {word}{}", detail.map_or_default(|it| format!("; {it}"))))
 }

@@ -62,7 +62,7 @@ fn arrange(mut command: Command, guide: &'static str, is_short: bool) -> Command
     let name = command.get_name().to_owned();
     let own_guide = GUIDES.iter().find(|(commands, _)| guide.is_empty() && lists(commands, &name));
     let guide = own_guide.map_or(guide, |(_, page)| page);
-    let mut ending = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let mut ending = command.get_after_help().map_or_default(ToString::to_string);
 
     if is_short {
         let everyday = EVERYDAY.iter().find(|(command, _)| *command == name);
@@ -87,7 +87,7 @@ fn shorten(arg: Arg) -> Arg {
 }
 
 fn first_sentence(help: Option<&StyledStr>) -> String {
-    let help = help.map(ToString::to_string).unwrap_or_default();
+    let help = help.map_or_default(ToString::to_string);
     let mut sentences = help.match_indices(". ").filter_map(|(end, _)| help.get(..end));
     sentences.find(|sentence| !sentence.ends_with("e.g")).unwrap_or(&help).to_owned()
 }

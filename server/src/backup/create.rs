@@ -64,7 +64,7 @@ pub fn run(data_dir: &Path, dir: &Path) -> Result<Created, BackupError> {
     let postponed = BlobStore::at(blob_dir.clone()).postpone_deletions().map_err(BackupError::read(&blob_dir))?;
     let created_ms = clock::now_ms();
     let State { files: state, history, referenced, damage: mut all_damage } = run.copy_state(previous.as_ref())?;
-    let trusted = previous.map(|previous| previous.blobs).unwrap_or_default();
+    let trusted = previous.map_or_default(|previous| previous.blobs);
     let results = run.copy_blobs(&referenced, &trusted)?;
     drop(postponed);
 

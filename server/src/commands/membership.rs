@@ -308,7 +308,7 @@ async fn renew(dir: &Path, outage: &mut LogThrottle) -> Option<Renewed> {
         Err(error) => error,
     };
     if let Some(reason) = outage.failed(&explain(&error), Instant::now()) {
-        let expiry = pki::admission(dir).ok().flatten().map(|old| clock::rfc3339(old.until_ms)).unwrap_or_default();
+        let expiry = pki::admission(dir).ok().flatten().map_or_default(|old| clock::rfc3339(old.until_ms));
         warn!(
             "[Cluster] failed to renew this machine's certificate: {reason}. The current one is valid until \
              {expiry}, unless the CA key was rotated. If the CA has moved, run {} with \

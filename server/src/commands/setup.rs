@@ -50,7 +50,7 @@ fn check_fleet(dir: &Path, labels: &Labels) -> anyhow::Result<()> {
         let canary = if target.is_canary { ", as a canary" } else { "" };
         let path = target.deployment.path.display();
         let state = if target.removal.is_some() { "removed service" } else { "service" };
-        let service = target.service_name().map(|name| format!("{state} {name}: ")).unwrap_or_default();
+        let service = target.service_name().map_or_default(|name| format!("{state} {name}: "));
         let line = format!("{}: {service}{} at {path}{}{canary}", target.source, target.name(), after.concat());
         writeln!(out, "{}", printable(&line))?;
         for warning in target.shared.iter().filter_map(SharedPath::mistake) {

@@ -47,7 +47,7 @@ pub(super) fn hint(dotted: &str) -> String {
     let known =
         flags.chain(command.get_subcommands().map(Command::get_name)).chain(table.is_empty().then_some(DATA_DIR));
     let similar = known.map(|name| (strsim::jaro(&key, name), name)).filter(|(score, _)| *score >= MIN_SIMILARITY);
-    similar.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, name)| format!("; did you mean {name:?}?")).unwrap_or_default()
+    similar.max_by(|a, b| a.0.total_cmp(&b.0)).map_or_default(|(_, name)| format!("; did you mean {name:?}?"))
 }
 
 fn tables_with(command: &Command, key: &str) -> Vec<String> {

@@ -45,7 +45,7 @@ impl Lines {
 
     /// Formats the place of `key` in the file at `path`, such as `grapevine.toml at line 3`.
     pub(super) fn place(&self, path: &Path, key: &str) -> String {
-        let line = self.0.get(key).map(|line| format!(" at line {line}")).unwrap_or_default();
+        let line = self.0.get(key).map_or_default(|line| format!(" at line {line}"));
         format!("{}{line}", path.display())
     }
 

@@ -339,7 +339,7 @@ mod slow {
             kept.write(format!("{}\r\n", head(&app, "GET /health"))).await;
             assert_eq!(kept.response().await.status, 200);
         }
-        assert!(kept.wait_for_close(TIMEOUT).await.is_empty());
+        assert_eq!(kept.wait_for_close(TIMEOUT).await.len(), 0);
     }
 
     #[tokio::test]

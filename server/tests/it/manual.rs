@@ -331,7 +331,7 @@ async fn troubleshooting_covers_every_condition() {
     let app = App::start().await;
     let api: serde_json::Value = app.get("alice", "/openapi.json").await.json().await.unwrap();
     let codes = api["components"]["schemas"]["Condition"]["enum"].as_array().unwrap();
-    assert!(!codes.is_empty());
+    assert_ne!(codes.len(), 0);
     let page = fs::read_to_string(root().join("docs/operate/troubleshooting.md")).unwrap();
     for code in codes.iter().map(|code| code.as_str().unwrap()) {
         assert!(page.contains(&format!("# `{code}`\n")), "operate/troubleshooting.md has no section for {code}");

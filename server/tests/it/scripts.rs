@@ -1,24 +1,11 @@
 //! Build, install and setup scripts. They run in temporary directories, with stubs for commands that modify the host.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use grapevine_testbed::process::write_script;
-use tempfile::TempDir;
 
 mod test_setup;
-
-/// Stub that keeps overrides in a file, in the format of `rustup override list`, and records all other calls.
-const RUSTUP: &str = r#"#!/bin/sh
-overrides=$HOME/overrides
-case "$1 $2" in
-    "override list") cat "$overrides" ;;
-    "override unset") grep -Fv "$4	" "$overrides" >"$overrides.new"; mv "$overrides.new" "$overrides" ;;
-    *) echo "rustup $*" >>"$HOME/calls" ;;
-esac
-"#;
-/// Stub that records its arguments and deletes nothing.
-const RM: &str = "#!/bin/sh\necho \"rm $*\" >>\"$HOME/calls\"\n";
 
 /// Stub that reports build progress, waits for the script to record it, prints the record and fails.
 const CARGO: &str = r#"#!/bin/bash
@@ -29,69 +16,38 @@ printf '   Compiling server v0.1.0\nerror[E0425]: cannot find value `y`\n\n  -->
 exit 101
 "#;
 
-const SUDO: &str = "#!/bin/sh\nexec \"$@\"\n";
-
-/// A temporary home directory whose checkouts each have a `rustup` override.
-struct Machine(TempDir);
-
-impl Machine {
-    fn with_checkouts(names: &[&str]) -> Self {
-        let machine = Self(tempfile::tempdir().unwrap());
-        let overrides: Vec<String> =
-            names.iter().map(|name| format!("{}\tdebian-web\n", machine.checkout(name).display())).collect();
-        std::fs::write(machine.0.path().join("overrides"), overrides.concat()).unwrap();
-        for (name, text) in [("rustup", RUSTUP), ("rm", RM), ("sudo", SUDO)] {
-            let bin = machine.0.path().join(".cargo/bin");
-            std::fs::create_dir_all(&bin).unwrap();
-            write_script(bin.join(name), text);
-        }
-        machine
-    }
-
-    fn checkout(&self, name: &str) -> PathBuf {
-        let scripts = self.0.path().join(name).join("scripts");
-        std::fs::create_dir_all(&scripts).unwrap();
-        for script in ["prerequisites.sh", "say.sh", "tools.sh", "wasm-setup.sh"] {
-            std::fs::copy(root().join("scripts").join(script), scripts.join(script)).unwrap();
-        }
-        self.0.path().join(name)
-    }
-
-    fn setup(&self, checkout: &str, arg: &str) -> Output {
-        let home = self.0.path();
-        let path = format!("{}:{}", home.join(".cargo/bin").display(), std::env::var("PATH").unwrap());
-        let mut command = Command::new(home.join(checkout).join("scripts/wasm-setup.sh"));
-        for variable in ["CARGO_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"] {
-            command.env_remove(variable);
-        }
-        command.arg(arg).env("HOME", home).env("PATH", path).output().unwrap()
-    }
-
-    fn reads(&self, file: &str) -> String {
-        std::fs::read_to_string(self.0.path().join(file)).unwrap_or_default()
-    }
-}
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// Installs a stub `rustc` in `prefix` that prints its `name`, and has standard libraries for `targets`.
+fn install_compiler(prefix: &Path, name: &str, targets: &[&str]) {
+    for directory in targets.iter().chain(&["bin"]) {
+        std::fs::create_dir_all(prefix.join(directory)).unwrap();
+    }
+    for target in targets {
+        std::fs::write(prefix.join(target).join("libstd-0.rlib"), "").unwrap();
+    }
+    let script =
+        format!("#!/bin/sh\nif [ \"$1\" = --print ]; then echo \"{}/$4\"; else echo {name}; fi\n", prefix.display());
+    write_script(prefix.join("bin/rustc"), &script);
+}
+
 #[test]
-fn undo_keeps_toolchain_used_by_other_checkouts() {
-    let machine = Machine::with_checkouts(&["one", "two with spaces"]);
-    let refused = machine.setup("one", "--undo-all");
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("two with spaces"), "{refused:?}");
-    assert_eq!(machine.reads("overrides").lines().count(), 2, "a refused undo must change nothing");
+fn fallback_compiler_builds_only_the_targets_that_the_users_lacks() {
+    let home = tempfile::tempdir().unwrap();
+    install_compiler(&home.path().join("cargo"), "own", &["native"]);
+    install_compiler(&home.path().join("grapevine-tools/rust"), "fallback", &["native", "wasm"]);
 
-    assert!(machine.setup("one", "--undo").status.success());
-    let left = machine.reads("overrides");
-    assert!(left.lines().count() == 1 && left.contains("two with spaces"), "{left}");
-    assert_eq!(machine.reads("calls"), "", "the shared toolchain must be kept");
+    let script = ". scripts/say.sh; . scripts/tools.sh
+        with_compiler_for native rustc; with_compiler_for wasm rustc; rustc
+        can_compile_for wasm && ! can_compile_for macos";
+    let mut bash = Command::new("bash");
+    bash.args(["-ec", script]).current_dir(root()).env_remove("RUSTC");
+    let done = bash.env("CARGO_HOME", home.path().join("cargo")).env("XDG_DATA_HOME", home.path()).output().unwrap();
 
-    assert!(machine.setup("two with spaces", "--undo-all").status.success());
-    assert_eq!(machine.reads("overrides"), "");
-    assert!(machine.reads("calls").contains("rustup toolchain uninstall debian-web"));
+    assert!(done.status.success(), "{done:?}");
+    assert_eq!(String::from_utf8_lossy(&done.stdout), "own\nfallback\nown\n");
 }
 
 #[test]
@@ -143,7 +99,7 @@ fn run_uses_the_debug_build_and_install_uses_release() {
 /// Linux distributions package neither Bash 3.2 nor the tools of macOS, so this looks for the usual mistakes.
 #[test]
 fn build_scripts_avoid_what_macos_lacks() {
-    let scripts = ["build", "bundler-rustc", "progress", "say", "test-quick-start", "wasm-setup", "web-build"];
+    let scripts = ["build", "progress", "say", "test-quick-start", "wasm-setup", "web-build"];
     let patterns = [
         r"\b(mapfile|readarray|coproc|wait -n|(declare|local) -[Agn])\b|exec \{|\|&|&>>|;&|(,,|\^\^|@Q)\}|read .*-t 0?\.",
         r"\b(sed -i |ls -I|install -D|stat -c|grep -P|date -d|timeout [0-9]|realpath|nproc|flock)|(\||-0) sha256sum",

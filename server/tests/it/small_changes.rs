@@ -169,7 +169,7 @@ async fn text_is_uploaded_compressed_and_decompression_is_bounded() {
             && pushed.stderr.contains(&format!(" of {}\n", bytes(text.len() as u64))),
         "{pushed:?}"
     );
-    assert!(fleet.get_response("/names/log").await.text().await.unwrap() == text);
+    assert_eq!(fleet.get_response("/names/log").await.text().await.unwrap(), text);
 
     let too_large = zstd::bulk::compress(&vec![0; (1 << 20) + 1], 1).unwrap();
     let literal = DeltaRecord::Literal(b"text");

@@ -227,12 +227,12 @@ fn corpus_has_every_message_to_a_machine() {
 
 #[test]
 fn peer_states_every_ability_that_a_server_of_0_7_0_requires() {
-    let bits = [false, true].map(|exports| postcard::to_stdvec(&Abilities::own(exports)).unwrap());
+    let bits = [false, true].map(|exports| postcard::to_vec(&Abilities::own(exports)).unwrap());
     assert_eq!(bits, [[0b111_1011], [0b111_1111]]);
 }
 
 fn assert_oversized<M: Message + Debug>(message: &M) {
-    let decoded = M::decode(&postcard::to_stdvec(message).unwrap());
+    let decoded = M::decode(&postcard::to_vec(message).unwrap());
     assert!(matches!(decoded, Err(StatusError::Limit { .. })), "{decoded:?}");
 }
 

@@ -7,7 +7,8 @@ use std::fmt::Debug;
 use libfuzzer_sys::fuzz_target;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shared::wire::enrolment::{Backup, EnrolmentResponse, Invitation, Request, read, write};
+use shared::wire::binary::{decode, encode};
+use shared::wire::enrolment::{Backup, EnrolmentResponse, Invitation, Request};
 use shared::wire::receipts::Receipt;
 use shared::wire::revocations::RevocationList;
 
@@ -24,8 +25,8 @@ fuzz_target!(|data: &[u8]| {
 });
 
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
-    if let Ok(value) = read::<T>(bytes) {
-        let again = write(&value).expect("failed to re-encode a decoded value");
-        assert_eq!(read::<T>(&again).as_ref(), Ok(&value));
+    if let Ok(value) = decode::<T>(bytes) {
+        let again = encode(&value).expect("failed to re-encode a decoded value");
+        assert_eq!(decode::<T>(&again).as_ref(), Ok(&value));
     }
 }

@@ -196,7 +196,7 @@ mod tests {
                 head = &head[taken..];
                 spans.extend(cut);
                 if cut.is_none() {
-                    assert!(head.is_empty());
+                    assert_eq!(head.len(), 0);
                     break;
                 }
             }
@@ -268,7 +268,7 @@ mod tests {
     fn data_without_boundaries_is_split_at_max_size() {
         assert_eq!(cut(&vec![0; 600_000]), [262_144, 262_144, 75_712]);
         assert_eq!(cut(&vec![0; 262_144]), [262_144]);
-        assert!(cut(&[]).is_empty());
+        assert_eq!(cut(&[]).len(), 0);
     }
 
     #[test]

@@ -295,7 +295,7 @@ mod tests {
         let anti_entropy = AntiEntropy::new(GRACE_PERIOD, MIN_INTERVAL);
         let theirs = Fingerprint::default();
         anti_entropy.compare_sums(LinkId(1), theirs, &catalogue, &mut rt);
-        assert!(reconciled_links(&mut rt).is_empty());
+        assert_eq!(reconciled_links(&mut rt).len(), 0);
         rt.pass(GRACE_PERIOD);
         anti_entropy.compare_sums(LinkId(1), theirs, &catalogue, &mut rt);
         assert_eq!(reconciled_links(&mut rt), [1]);

@@ -198,7 +198,7 @@ mod tests {
                     })),
                     PeerMessage::State { entries, rest } => {
                         for entry in entries {
-                            cost.entries += postcard::to_stdvec(&entry).unwrap().len();
+                            cost.entries += postcard::to_vec(&entry).unwrap().len();
                             sides[receiver].merge(entry);
                         }
                         let page = Page { set: Set::Catalogue, rest, news: true };
@@ -246,7 +246,7 @@ mod tests {
         }
         let cost = reconcile(&mut a, &mut b);
         println!("{cost:?}");
-        assert!(a == b);
+        assert_eq!(a, b);
         assert!(cost.half_trips <= 12 && cost.bytes <= 64 * 1024, "{cost:?}");
     }
 
@@ -257,7 +257,7 @@ mod tests {
         a.merge(update(123_456, 2));
         let cost = reconcile(&mut a, &mut b);
         println!("{cost:?}");
-        assert!(a == b);
+        assert_eq!(a, b);
         assert!(cost.bytes <= 20_000, "{cost:?}");
     }
 
@@ -267,7 +267,7 @@ mod tests {
         let mut b = Catalogue::default();
         let cost = reconcile(&mut a, &mut b);
         println!("{cost:?}");
-        assert!(a == b);
+        assert_eq!(a, b);
         assert!(cost.bytes * 10 <= cost.entries * 13, "{cost:?}");
     }
 }

@@ -230,7 +230,7 @@ mod tests {
             assert_eq!(serde_json::to_value(condition).unwrap(), condition.code());
             assert_eq!(condition as usize, index);
         }
-        let next = postcard::to_stdvec(&Condition::ALL.len()).unwrap();
+        let next = postcard::to_vec(&Condition::ALL.len()).unwrap();
         assert!(postcard::from_bytes::<Condition>(&next).is_err(), "a variant is missing from ALL");
     }
 

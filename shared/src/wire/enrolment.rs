@@ -4,10 +4,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterName, PeerId};
+use crate::wire::binary::{self, BinaryError};
 use crate::wire::revocations::RevocationList;
 
 /// Maximum encoded size of a [`Request`] or [`EnrolmentResponse`], several times the size of two certificates.
@@ -166,8 +166,8 @@ pub struct Admission {
 ///
 /// # Errors
 /// Fails if serialization fails.
-pub fn standing(cluster: &ClusterName, key: &[u8; 32], role: Role) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_stdvec(&("grapevine member", cluster, key, role))
+pub fn standing(cluster: &ClusterName, key: &[u8; 32], role: Role) -> Result<Vec<u8>, BinaryError> {
+    binary::encode(&("grapevine member", cluster, key, role))
 }
 
 /// A backup for restoring the CA on another machine. Keep it secret: any holder can enrol machines.
@@ -233,20 +233,4 @@ pub struct InvitationOut {
     pub remaining: Option<u32>,
     /// Whether its machines expire from the roster after going offline.
     pub ephemeral: bool,
-}
-
-/// Encodes an enrolment message with postcard.
-///
-/// # Errors
-/// Fails if serialization fails.
-pub fn write(value: &impl Serialize) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_stdvec(value)
-}
-
-/// Decodes a message encoded by [`write()`].
-///
-/// # Errors
-/// Fails if the bytes are malformed.
-pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
-    postcard::from_bytes(bytes)
 }

@@ -5,6 +5,7 @@
 //! broadcast with an unknown payload.
 
 use crate::ids::ClusterName;
+use crate::wire::binary::{self, BinaryError};
 use crate::wire::peer::{MAJOR, MINOR, PeerMessage};
 
 pub(crate) mod kinds;
@@ -37,7 +38,7 @@ pub enum FrameError {
     Malformed {
         kind: u8,
         #[source]
-        source: postcard::Error,
+        source: BinaryError,
     },
     #[error("{what} has length {len}, exceeding the limit of {max}")]
     Limit { what: &'static str, len: usize, max: usize },
@@ -84,7 +85,7 @@ pub fn decode(payload: &[u8]) -> Result<PeerMessage, FrameError> {
 
 /// Explains an undecodable hello by its version numbers, which come first in every version of the protocol.
 fn version_mismatch(kind: u8, fields: &[u8]) -> Option<FrameError> {
-    let (major, minor, _cluster): (u16, u16, &str) = postcard::from_bytes(fields).ok()?;
+    let (major, minor, _cluster): (u16, u16, &str) = binary::decode(fields).ok()?;
     (kind == HELLO_KIND && (major != MAJOR || minor < OLDEST_MINOR)).then_some(FrameError::Version { major, minor })
 }
 
@@ -209,7 +210,7 @@ mod tests {
             behind in vec(any::<u8>(), 0..9),
         ) {
             let id = MessageId { source: Source(source), seq };
-            let said = [vec![kind], postcard::to_stdvec(&(id, hops, body)).unwrap()].concat();
+            let said = [vec![kind], binary::encode(&(id, hops, body)).unwrap()].concat();
             let message = decode(&[said.clone(), behind].concat()).unwrap();
             prop_assert_eq!(&encode(&message).unwrap()[LENGTH_BYTES..], said);
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::wire::binary;
 use crate::wire::checksummed;
 
 const FORMAT: u8 = 1;
@@ -135,9 +136,9 @@ impl Layout {
 
     pub fn encode(&self, placed: &[PlacedFile]) -> Vec<u8> {
         let encoded = if placed.is_empty() {
-            postcard::to_extend(self, vec![FORMAT])
+            binary::encode(&(FORMAT, self))
         } else {
-            postcard::to_extend(&(self, placed), vec![PLACED_FORMAT])
+            binary::encode(&(PLACED_FORMAT, self, placed))
         };
         // Serialising to a vector cannot fail.
         checksummed::seal(encoded.unwrap_or_default())
@@ -146,8 +147,8 @@ impl Layout {
     /// Returns `None` if `bytes` are damaged or have another format.
     pub fn decode(bytes: &[u8]) -> Option<(Self, Vec<PlacedFile>)> {
         let (layout, placed): (Self, Vec<PlacedFile>) = match checksummed::open(bytes)?.split_first()? {
-            (&FORMAT, body) => (postcard::from_bytes(body).ok()?, Vec::new()),
-            (&PLACED_FORMAT, body) => postcard::from_bytes(body).ok()?,
+            (&FORMAT, body) => (binary::decode(body).ok()?, Vec::new()),
+            (&PLACED_FORMAT, body) => binary::decode(body).ok()?,
             _ => return None,
         };
         let mut end: u64 = 0;

@@ -5,6 +5,7 @@ use std::iter::Peekable;
 
 use serde::{Deserialize, Serialize};
 
+use crate::wire::binary;
 use crate::wire::directory::{Entry, Kind, padding};
 
 /// A hash of those `stat` fields of a file that show whether it has changed.
@@ -82,7 +83,7 @@ impl Listing {
             stamp: *stamp,
         };
         // Serialising to a vector cannot fail.
-        self.bytes = postcard::to_extend(&record, std::mem::take(&mut self.bytes)).unwrap_or_default();
+        let _ = binary::append(&mut self.bytes, &record);
         self.last_path.clone_from(&entry.path);
     }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::ids::{ClusterName, ContentHash};
+use crate::wire::binary::{self, BinaryError};
 
 /// A peer's signed statement that it stores a blob.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,8 +25,8 @@ impl Receipt {
     ///
     /// # Errors
     /// Fails if serialization fails.
-    pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, postcard::Error> {
-        postcard::to_stdvec(&("grapevine receipt", cluster, &self.content, self.size_bytes, self.at_ms))
+    pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, BinaryError> {
+        binary::encode(&("grapevine receipt", cluster, &self.content, self.size_bytes, self.at_ms))
     }
 }
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterName, PeerId};
+use crate::wire::binary::{self, BinaryError};
 
 /// Maximum number of revoked machines. A full list fits easily in one frame.
 pub const MAX_REVOKED: usize = 1024;
@@ -31,7 +32,7 @@ impl RevocationList {
     ///
     /// # Errors
     /// Fails if serialization fails.
-    pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, postcard::Error> {
-        postcard::to_stdvec(&("grapevine revocations", cluster, self.serial, &self.machines))
+    pub fn signed_part(&self, cluster: &ClusterName) -> Result<Vec<u8>, BinaryError> {
+        binary::encode(&("grapevine revocations", cluster, self.serial, &self.machines))
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::ClusterName;
+use crate::wire::binary::{self, BinaryError};
 use crate::wire::update::FileUpdate;
 
 /// Maximum size of a publisher's certificate, about twice the usual size.
@@ -31,6 +32,6 @@ pub struct Signature {
 ///
 /// # Errors
 /// Fails if serialisation fails.
-pub fn signed_part(update: &FileUpdate, cluster: &ClusterName, ca_key: &[u8; 32]) -> Result<Vec<u8>, postcard::Error> {
-    postcard::to_stdvec(&("grapevine update", cluster, ca_key, update))
+pub fn signed_part(update: &FileUpdate, cluster: &ClusterName, ca_key: &[u8; 32]) -> Result<Vec<u8>, BinaryError> {
+    binary::encode(&("grapevine update", cluster, ca_key, update))
 }

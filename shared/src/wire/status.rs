@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterName, ContentHash, FileId, PeerId, UserId, Version};
+use crate::wire::binary::{self, BinaryError};
 use crate::wire::fleet::MachineCondition;
 use crate::wire::update::FileUpdate;
 
@@ -254,7 +255,7 @@ impl FromIterator<(DigestKey, Phase)> for Digests {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StatusError {
     #[error("malformed status message")]
-    Malformed(#[from] postcard::Error),
+    Malformed(#[from] BinaryError),
     #[error("{what} has length {len}, exceeding the limit of {max}")]
     Limit { what: &'static str, len: usize, max: usize },
 }
@@ -274,7 +275,7 @@ pub trait Message: Serialize + DeserializeOwned {
     /// Fails if a field exceeds its limit.
     fn encode(&self) -> Result<Vec<u8>, StatusError> {
         self.check()?;
-        Ok(postcard::to_stdvec(self)?)
+        Ok(binary::encode(self)?)
     }
 
     /// Decodes a frame without its length prefix. Returns `None` for an unknown kind.
@@ -285,7 +286,7 @@ pub trait Message: Serialize + DeserializeOwned {
         if frame.first().is_some_and(|kind| (Self::KINDS..128).contains(kind)) {
             return Ok(None);
         }
-        let message: Self = postcard::from_bytes(frame)?;
+        let message: Self = binary::decode(frame)?;
         message.check().map(|()| Some(message))
     }
 }

@@ -28,7 +28,7 @@ fn folder(target: &str) -> PathBuf {
 fn inputs(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = fs::read_dir(folder(target)).unwrap().map(|entry| entry.unwrap().path());
     let all: Vec<_> = paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
-    assert!(!all.is_empty());
+    assert_ne!(all.len(), 0);
     all
 }
 

@@ -150,8 +150,8 @@ fn versions(seed: u64) {
     let chunks = net.contents.values().flat_map(|content| &content.chunks);
     let ever: BTreeSet<_> = chunks.map(|chunk| (chunk.hash, chunk.len_bytes)).collect();
     let ever: u64 = ever.iter().map(|(_, len)| u64::from(*len)).sum();
-    for node in 0..3 {
-        let got = net.nodes[node].received;
+    for node in &net.nodes[..3] {
+        let got = node.received;
         // Allow for data already in flight when a request was cancelled.
         assert!(got <= ever + (12 << 20), "seed {seed}: {got} of {ever}");
     }
@@ -402,8 +402,8 @@ mod slow {
             println!("{chunks} chunks: {copies} % of it sent by the source, {:?} (sent once: {ideal:?})", net.now);
             assert!(copies <= limit, "{copies} %");
             assert!(net.now - Instant::START < ideal * 2, "{:?}", net.now);
-            for node in 1..9 {
-                assert!(percent(net.nodes[node].received, size) <= 101);
+            for node in &net.nodes[1..9] {
+                assert!(percent(node.received, size) <= 101);
             }
         }
     }

@@ -248,7 +248,7 @@ fn lost_legacy_peer_is_retried_then_forgotten_unless_configured() {
     peer.receive(ACCEPTED, &[HELLO]);
     peer.feed(Input::DialFailed { addr: addr(LEGACY_ADDR), reason: "refused".to_owned() });
     peer.wait(Duration::from_hours(1));
-    assert!(!dialled(&peer.wait(Duration::from_mins(5))).is_empty());
+    assert_ne!(dialled(&peer.wait(Duration::from_mins(5))).len(), 0);
 }
 
 #[test]

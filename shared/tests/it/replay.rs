@@ -43,5 +43,5 @@ fn replay_is_unaffected_by_event_logging() {
     let mut watched = World::new(scenario()).with_story(0..16);
     watched.run(Duration::from_mins(5)).unwrap();
     assert_eq!(watched.digest(), digest(scenario()));
-    assert!(!watched.take_story().is_empty());
+    assert_ne!(watched.take_story().len(), 0);
 }

@@ -241,7 +241,7 @@ impl Client {
         push: &PushRequest,
         hash: Option<ContentHash>,
     ) -> Result<(), ClientError> {
-        let query = hash.map(|hash| format!("content_hash={hash}")).unwrap_or_default();
+        let query = hash.map_or_default(|hash| format!("content_hash={hash}"));
         let path = format!("/checks/{}?{query}", encode(name));
         // A check changes nothing, and the key only marks it as safe to repeat.
         let key = new_commit_id()?;

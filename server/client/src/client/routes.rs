@@ -54,7 +54,7 @@ impl Client {
     /// # Errors
     /// Fails if the request fails.
     pub async fn republish(&self, since: Option<Timestamp>) -> Result<RepublishOut, ClientError> {
-        let query = since.map(|since| format!("?since={since}")).unwrap_or_default();
+        let query = since.map_or_default(|since| format!("?since={since}"));
         self.fetch(Method::POST, &format!("/republish{query}"), REPUBLISH_TIMEOUT).await?.json()
     }
 
@@ -120,7 +120,7 @@ impl Client {
 
 /// Formats `&name=value`, or nothing if there is no value.
 pub(super) fn parameter(name: &str, value: Option<impl Display>) -> String {
-    value.map(|value| format!("&{name}={}", percent_encode(&value.to_string()))).unwrap_or_default()
+    value.map_or_default(|value| format!("&{name}={}", percent_encode(&value.to_string())))
 }
 
 pub(super) fn percent_encode(text: &str) -> String {

@@ -38,7 +38,7 @@ impl Session {
 
     /// Returns the published names of a service, each as `OWNER/NAME`. It has none if there is no such service.
     pub async fn names_of_service(&self, service: &str) -> Vec<Name> {
-        let names = self.client.once().service(service).await.map(|service| service.names).unwrap_or_default();
+        let names = self.client.once().service(service).await.map_or_default(|service| service.names);
         names.into_iter().filter(|it| it.id.is_some()).filter_map(|it| it.name.parse().ok()).collect()
     }
 

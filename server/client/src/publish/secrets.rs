@@ -99,7 +99,7 @@ fn nearly_excludes(pattern: &str, entry: &Entry) -> bool {
 fn with_keys(source: &Source, entries: &[Listed], cache: Option<&Cache>) -> Result<HashSet<u64>, TreeError> {
     let is_searched = |it: &&Listed| is_searched(&String::from_utf8_lossy(&it.entry.path), it.entry.size_bytes());
     let files: Vec<_> = entries.iter().filter(is_searched).collect();
-    let keyless = cache.map(Cache::load_keyless).unwrap_or_default();
+    let keyless = cache.map_or_default(Cache::load_keyless);
     let is_unknown = |file: &&Listed| file.stamp.is_none_or(|stamp| !keyless.contains(&stamp));
     let unknown: Vec<_> = files.iter().copied().filter(is_unknown).collect();
 

@@ -110,8 +110,6 @@ fn belongs_to_volume(path: &Path, found: &Metadata) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]

@@ -251,7 +251,7 @@ impl Connection {
     }
 
     pub fn clearance(&self) -> Clearance {
-        self.session.as_ref().map(|session| session.clearance()).unwrap_or_default()
+        self.session.as_ref().map_or_default(|session| session.clearance())
     }
 
     /// Makes the connection fail once sent data stays unacknowledged for `limit` (`TCP_USER_TIMEOUT`). Best effort: the

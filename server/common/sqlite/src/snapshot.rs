@@ -20,7 +20,9 @@ impl Source {
         // SQLite opens the WAL or the rollback journal at the first read.
         match probe(&connection) {
             // The writer was killed during a commit. Only a write connection can undo it, as the next start would.
-            Err(error) if error.sqlite_error().is_some_and(|it| it.extended_code == ffi::SQLITE_READONLY_ROLLBACK) => {
+            Err(error)
+                if error.sqlite_error().is_some_and(|it| it.extended_code.get() == ffi::SQLITE_READONLY_ROLLBACK) =>
+            {
                 drop(connect(path, Access::Shared)?);
             }
             probed => probed?,

@@ -210,7 +210,7 @@ impl Cluster {
 
     /// Indices of the nodes that a process hosts.
     pub(crate) fn nodes_of(&self, process: usize) -> Vec<usize> {
-        self.children.get(process).map(|child| (child.from..child.to).collect()).unwrap_or_default()
+        self.children.get(process).map_or_default(|child| (child.from..child.to).collect())
     }
 
     pub(crate) fn addrs(&self) -> &[SocketAddr] {

@@ -163,7 +163,7 @@ pub async fn run(args: &BenchGossip, out: &mut impl Write) -> Result<(), BenchEr
     print("--- grapevine ---".to_owned())?;
     let grapevine = measure(System::Grapevine, args, &mut print).await?;
     print(phases::load())?;
-    let ratio = baseline.as_ref().map(|baseline| Ratio::of(&grapevine, baseline)).unwrap_or_default();
+    let ratio = baseline.as_ref().map_or_default(|baseline| Ratio::of(&grapevine, baseline));
     if baseline.is_some() {
         print(ratio.summary())?;
     }

@@ -96,7 +96,7 @@ impl Side {
 /// Lists what `new` adds to, removes from and changes in `old`. Leaves the version numbers unset. Blocking.
 pub(crate) fn compare(mut old: Option<Side>, mut new: Side) -> Result<DiffOut, DirectoryError> {
     let manifests = new.verified.manifest().zip(old.as_ref().and_then(|old| old.verified.manifest()));
-    let matches = manifests.map(|(new, old)| Matches::between(new, old)).unwrap_or_default();
+    let matches = manifests.map_or_default(|(new, old)| Matches::between(new, old));
     let mut diff = DiffOut::default();
     let mut listed_bytes = 0;
     let mut patches = 0;

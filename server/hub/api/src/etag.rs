@@ -15,7 +15,7 @@ pub(crate) fn of(version: Version) -> String {
 
 /// Formats the quoted tag of a JSON response. Pass `version` if the response describes that file version.
 pub(crate) fn of_json(body: &[u8], version: Option<Version>) -> String {
-    let prefix = version.map(|version| format!("{version}-")).unwrap_or_default();
+    let prefix = version.map_or_default(|version| format!("{version}-"));
     format!("\"{prefix}{:.HASH_DIGITS$}\"", blake3::hash(body).to_hex().as_str())
 }
 

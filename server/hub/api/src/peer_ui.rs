@@ -156,10 +156,10 @@ impl PeerUi {
             // Gossip carries neither the media type nor the creation time.
             content_type: String::new(),
             created_at: String::new(),
-            owner_id: update.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
+            owner_id: update.owner.as_ref().map_or_default(ToString::to_string),
             version: version.0,
             size_bytes: update.size_bytes,
-            content_hash: update.content.map(|hash| hash.to_string()).unwrap_or_default(),
+            content_hash: update.content.map_or_default(|hash| hash.to_string()),
             updated_at: clock::rfc3339(update.stamp.wall_ms()),
             peers_reached,
             peers_holding,

@@ -37,7 +37,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         policy: rollout.policy.resolved(machines),
         base_version: rollout.candidate.base.0,
         version: if let State::Promoted(version) = rollout.state { version.0 } else { update.version.0 },
-        content_hash: update.content.map(|hash| hash.to_string()).unwrap_or_default(),
+        content_hash: update.content.map_or_default(|hash| hash.to_string()),
         machines: machines.max(rollout.trials.values().filter(|trial| !trial.is_away).count()),
         healthy: names(ReleaseState::Healthy).len(),
         failed: names(ReleaseState::Failed).len(),

@@ -53,8 +53,7 @@ impl Process {
             storage.map(|(database, bucket)| format!("--database-url {} --blob-url {}", database.url(), bucket.url()));
         let args =
             format!("serve --peers 0 --port {port} --peer-port {peer_port} {} {flags}", urls.unwrap_or_default());
-        let server =
-            Self::start(binary, &args, &storage.map(|(_, bucket)| bucket.variables()).unwrap_or_default(), ports);
+        let server = Self::start(binary, &args, &storage.map_or_default(|(_, bucket)| bucket.variables()), ports);
         server.wait_for("/ready", |ready| ready.get("ready") == Some(&true.into())).await;
         server
     }

@@ -268,7 +268,7 @@ impl Delivery<'_> {
         let timing = reported.and_then(|reported| reported.timing);
         let announced_ms =
             timing.map(|timing| timing.announced_ms.saturating_sub(timing.committed_ms.unwrap_or(stored_ms)));
-        let arrival = timing.map(|timing| timing.arrival).unwrap_or_default();
+        let arrival = timing.map_or_default(|timing| timing.arrival);
         let after = |ms: Option<u32>| Some(announced_ms?.saturating_add(ms?.into()));
         let held_bytes = match progress {
             _ if holds => Some(self.size_bytes),
@@ -385,7 +385,7 @@ fn describe_drain(machine: &Machine) -> String {
 
 fn explain_skip(cause: SkipCause, machine: &Machine, assessment: &Assessment<'_>) -> String {
     match cause {
-        SkipCause::Held => machine.hold().map(|hold| hold.describe()).unwrap_or_default(),
+        SkipCause::Held => machine.hold().map_or_default(|hold| hold.describe()),
         SkipCause::Legacy => machine.absence(),
         SkipCause::Departed => format!("ephemeral; {}", machine.absence()),
         SkipCause::NotAReader => assessment.exclusion.clone().unwrap_or_default(),

@@ -277,14 +277,14 @@ impl Machine {
     /// Returns whether the record is news.
     pub(crate) fn set_record(&mut self, record: &DeploymentReport) -> bool {
         let before = self.records.insert(record.name, record.clone());
-        if before.as_ref().map(|it| it.hold).unwrap_or_default() != record.hold {
+        if before.as_ref().map_or_default(|it| it.hold) != record.hold {
             self.review_hold();
         }
         before.as_ref() != Some(record)
     }
 
     pub(crate) fn set_slots(&mut self, report: Option<SlotReport>) {
-        self.slot_index = report.as_ref().map(SlotIndex::of).unwrap_or_default();
+        self.slot_index = report.as_ref().map_or_default(SlotIndex::of);
         self.slots = report.map(Arc::new);
     }
 

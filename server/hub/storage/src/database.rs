@@ -9,12 +9,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
-use crate::sql::{Sql, json_list};
+use crate::sql::{Sql, json_list, params};
 
 /// Connections per process. Five hosts fit PostgreSQL's default limit of 100.
 pub const POOL_SIZE: usize = 16;

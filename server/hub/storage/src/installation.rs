@@ -10,14 +10,13 @@ use std::sync::Arc;
 use futures_util::TryStreamExt as _;
 use grapevine_blob::error::BlobError;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::ClusterName;
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 
 use crate::blobs::bucket::Bucket;
 use crate::database::{Pool, SharedDb, documents};
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 
 /// Key of the object that holds the installation's ID.
 pub(crate) const ID_OBJECT: &str = "installation";

@@ -1,15 +1,20 @@
 //! The interface through which the same queries run on SQLite and PostgreSQL. Parameters are written `?1`, `?2`, and
-//! values are converted with rusqlite's traits on both. All methods block.
+//! values have rusqlite's types on both. All methods block.
 
 use std::error::Error;
 use std::str::FromStr;
 
 use grapevine_sqlite::DbError;
 use rusqlite::types::{FromSql, Type, ValueRef};
-use rusqlite::{Connection, ToSql};
+use rusqlite::{Connection, params_from_iter};
 use serde::de::DeserializeOwned;
 
-pub type Params<'a> = &'a [&'a dyn ToSql];
+mod param;
+
+pub use param::Param;
+pub(crate) use param::params;
+
+pub type Params<'a> = &'a [&'a dyn Param];
 pub type Visitor<'a> = &'a mut dyn FnMut(&dyn Row) -> Result<(), DbError>;
 
 /// A database connection, usually inside a transaction.
@@ -143,6 +148,10 @@ pub(crate) fn json_list<T: ToString>(items: impl IntoIterator<Item = T>) -> Stri
     items.into_iter().map(|item| item.to_string()).collect::<serde_json::Value>().to_string()
 }
 
+fn for_sqlite(params: Params<'_>) -> impl rusqlite::Params {
+    params_from_iter(params.iter().map(Param::value))
+}
+
 impl Sql for Connection {
     fn sqlite(&self) -> Option<&Connection> {
         Some(self)
@@ -150,7 +159,7 @@ impl Sql for Connection {
 
     fn for_each(&self, query: &str, params: Params<'_>, visit: Visitor<'_>) -> Result<(), DbError> {
         let mut statement = self.prepare_cached(query)?;
-        let mut rows = statement.query(params)?;
+        let mut rows = statement.query(for_sqlite(params))?;
         while let Some(row) = rows.next()? {
             visit(row)?;
         }
@@ -158,7 +167,7 @@ impl Sql for Connection {
     }
 
     fn execute(&self, statement: &str, params: Params<'_>) -> Result<u64, DbError> {
-        Ok(self.prepare_cached(statement)?.execute(params)? as u64)
+        Ok(self.prepare_cached(statement)?.execute(for_sqlite(params))? as u64)
     }
 
     fn script(&self, statements: &str) -> Result<(), DbError> {

@@ -168,7 +168,7 @@ impl Supervisor {
         if let Some(contents) = &config.contents {
             shared_blobs.add(contents.store.contents_dir());
         }
-        let policy = config.contents.as_ref().map(|contents| contents.rules.clone()).unwrap_or_default();
+        let policy = config.contents.as_ref().map_or_default(|contents| contents.rules.clone());
         let totals = Arc::<PeerTotals>::default();
         let workload = Arc::default();
         let actor = Actor {

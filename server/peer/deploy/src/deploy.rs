@@ -152,7 +152,7 @@ pub struct Deployer {
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
     pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
-        let known = options.data_dir.as_deref().map(known::load).unwrap_or_default();
+        let known = options.data_dir.as_deref().map_or_default(known::load);
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref(), &known);
         let deployer = Arc::new(Self {
             room: Arc::new(Room::new(options.keep_free_bytes)),

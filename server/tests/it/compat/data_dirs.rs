@@ -28,7 +28,7 @@ async fn wait_for_file(installation: &Installation, name: &str, content: &str) {
 fn assert_same_output(installation: &Installation, data_dir: &str) {
     let commands = fields(&installation.expected["commands"]).filter(|(args, _)| args.ends_with(data_dir));
     let commands: Vec<_> = commands.collect();
-    assert!(!commands.is_empty());
+    assert_ne!(commands.len(), 0);
     for (args, expected) in commands {
         let actual: Value = serde_json::from_str(&installation.run(args)).unwrap();
         assert_contains(&actual, expected, args);

@@ -17,7 +17,7 @@ async fn readers_need_a_cluster_that_requires_signatures() {
         let workspace = Workspace::new(&fleet);
         workspace.write("key", KEY);
         workspace.refuses("push key --readers role=db", remedy);
-        assert!(fleet.get::<Vec<serde_json::Value>>("/files").await.is_empty());
+        assert_eq!(fleet.get::<Vec<serde_json::Value>>("/files").await.len(), 0);
     }
 }
 
@@ -38,7 +38,7 @@ async fn public_name_and_malformed_selector_are_refused() {
         let request = fleet.request(reqwest::Method::PUT, &format!("/names/new?readers={selector}")).body(KEY);
         assert_eq!(request.send().await.unwrap().status(), 422, "{selector}");
     }
-    assert!(fleet.get::<Vec<serde_json::Value>>("/files").await.is_empty());
+    assert_eq!(fleet.get::<Vec<serde_json::Value>>("/files").await.len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

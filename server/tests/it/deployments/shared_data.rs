@@ -40,7 +40,7 @@ async fn copy_to_another_disk_is_whole_or_absent() {
     site.push("a", 0);
     site.workspace.write("srv/live/data/upload", "upload");
     let found = ["data/nested/seed", "data/upload"].map(|path| fs::read_to_string(disk.join(path)).unwrap());
-    assert!(found == [seed.as_str(), "upload"]);
+    assert_eq!(found, [seed.as_str(), "upload"]);
 }
 
 #[tokio::test]

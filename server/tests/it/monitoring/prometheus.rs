@@ -134,7 +134,7 @@ mod slow {
         let (rules, tests) = (read("alerts.yml"), read("alerts.test.yml"));
         let manual = fs::read_to_string(packaged("../../docs/operate/monitoring.md")).unwrap();
         let alerts: Vec<_> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
-        assert!(!alerts.is_empty());
+        assert_ne!(alerts.len(), 0);
         let words: Vec<&str> = tests.split_whitespace().collect();
         for alert in alerts {
             // A test expects a firing alert either as a sample of `ALERTS` or with its annotations.

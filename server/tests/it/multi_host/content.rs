@@ -107,7 +107,7 @@ mod slow {
         let is_intact = |key: &String| storage.bucket.read(key).as_ref() == Some(&content);
         eventually("the bucket has the repaired copy", async || storage.bucket.blobs().iter().any(is_intact)).await;
         storage.wait_until_tidy(1).await;
-        assert!(storage.bucket.read(&storage.bucket.blobs()[0]) == Some(content));
+        assert_eq!(storage.bucket.read(&storage.bucket.blobs()[0]), Some(content));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -300,5 +300,5 @@ fn cached_attributes_do_not_hide_a_change() {
         .unwrap();
     site.workspace.run(&push);
     site.workspace.run("pull site copy");
-    assert!(site.workspace.read("copy/weights") == site.workspace.read("site/weights"));
+    assert_eq!(site.workspace.read("copy/weights"), site.workspace.read("site/weights"));
 }

@@ -120,7 +120,7 @@ mod slow {
         web.workspace.expect(3, "rollback site --wait 1s");
         web.workspace.run("machines forget web-1");
         web.push("good", " --wait 1m", 0);
-        assert!(fleet.get::<StagesOut>(&web.route("stages")).await.reverting.is_empty());
+        assert_eq!(fleet.get::<StagesOut>(&web.route("stages")).await.reverting.len(), 0);
     }
 
     #[tokio::test]
@@ -214,7 +214,7 @@ mod slow {
         fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
         web.push("newer", " --wait 1m", 0);
         wait_for(0).await;
-        assert!(fleet.get::<Vec<DeliveryOut>>("/rollouts?complete=false").await.is_empty());
+        assert_eq!(fleet.get::<Vec<DeliveryOut>>("/rollouts?complete=false").await.len(), 0);
 
         web.machines[0].stop();
         web.machines[0].restart_with(&machine.flags());

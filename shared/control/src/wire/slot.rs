@@ -207,7 +207,7 @@ impl SlotReport {
     #[must_use]
     pub fn fitted(mut self) -> Self {
         // The kind of the message takes one byte.
-        if !postcard::to_stdvec(&self).is_ok_and(|frame| frame.len() < MAX_FRAME_BYTES) {
+        if !postcard::to_vec(&self).is_ok_and(|frame| frame.len() < MAX_FRAME_BYTES) {
             self.services.iter_mut().flat_map(|service| &mut service.names).for_each(|name| name.vitals = None);
         }
         self

@@ -6,6 +6,7 @@
 //! skipped along with their data.
 
 use crate::ids::ClusterName;
+use crate::wire::binary::{self, BinaryError};
 use crate::wire::content::{
     Blob, ContentMessage, Held, MAX_ASKED_PAGES, MAX_BASE_BYTES, MAX_NEAR, MAX_REASON_BYTES, MAX_RUNS, Near, Run,
 };
@@ -30,7 +31,7 @@ pub enum ContentError {
     Malformed {
         kind: u8,
         #[source]
-        source: postcard::Error,
+        source: BinaryError,
     },
     #[error("{what} has length {len}, exceeding the limit of {max}")]
     Limit { what: &'static str, len: u64, max: u64 },
@@ -47,8 +48,8 @@ pub enum ContentError {
 pub fn encode(message: &ContentMessage) -> Result<Vec<u8>, ContentError> {
     message.check()?;
     let (kind, _) = message.kind();
-    let frame = vec![0, 0, 0, 0, kind];
-    let mut frame = message.write(frame).map_err(|source| ContentError::Malformed { kind, source })?;
+    let mut frame = vec![0, 0, 0, 0, kind];
+    message.write(&mut frame).map_err(|source| ContentError::Malformed { kind, source })?;
     let len = frame.len() - LENGTH_BYTES;
     if len > MAX_FRAME_BYTES {
         return Err(ContentError::TooLarge(len));
@@ -97,21 +98,21 @@ macro_rules! kinds {
                 }
             }
 
-            fn write(&self, frame: Vec<u8>) -> Result<Vec<u8>, postcard::Error> {
+            fn write(&self, frame: &mut Vec<u8>) -> Result<(), BinaryError> {
                 match self {
-                    $(Self::$variant $fields => postcard::to_extend(&$written, frame),)*
-                    Self::Unknown { kind: FIRST_BULK.., len_bytes } => postcard::to_extend(len_bytes, frame),
-                    Self::Unknown { .. } => Ok(frame),
+                    $(Self::$variant $fields => binary::append(frame, &$written),)*
+                    Self::Unknown { kind: FIRST_BULK.., len_bytes } => binary::append(frame, len_bytes),
+                    Self::Unknown { .. } => Ok(()),
                 }
             }
 
-            fn decode(kind: u8, fields: &[u8]) -> Result<Self, postcard::Error> {
+            fn decode(kind: u8, fields: &[u8]) -> Result<Self, BinaryError> {
                 Ok(match kind {
                     $($number => {
-                        let $written = postcard::from_bytes(fields)?;
+                        let $written = binary::decode(fields)?;
                         Self::$variant $fields
                     })*
-                    FIRST_BULK.. => Self::Unknown { kind, len_bytes: postcard::from_bytes(fields)? },
+                    FIRST_BULK.. => Self::Unknown { kind, len_bytes: binary::decode(fields)? },
                     kind => Self::Unknown { kind, len_bytes: 0 },
                 })
             }

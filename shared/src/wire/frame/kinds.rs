@@ -6,10 +6,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use postcard::ser_flavors::Flavor;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::wire::binary::{self, BinaryError};
 use crate::wire::broadcast::MessageId;
 use crate::wire::census::Record;
 use crate::wire::frame::{FrameError, MAX_CLUSTER_BYTES, MAX_VERSION_BYTES};
@@ -81,7 +81,7 @@ macro_rules! kinds {
             }
 
             /// Appends the encoded fields to `buffer`.
-            pub(super) fn write(&self, buffer: &mut Vec<u8>) -> Result<(), postcard::Error> {
+            pub(super) fn write(&self, buffer: &mut Vec<u8>) -> Result<(), BinaryError> {
                 match self {
                     $(Self::$variant $fields => $form::write(buffer, &$written),)*
                     Self::Broadcast { id, hops, payload: Payload::Unknown(unknown) } => {
@@ -153,12 +153,12 @@ impl Kind {
 struct Plain;
 
 impl Plain {
-    fn write(buffer: &mut Vec<u8>, fields: &impl Serialize) -> Result<(), postcard::Error> {
-        postcard::serialize_with_flavor(fields, Append(buffer))
+    fn write(buffer: &mut Vec<u8>, fields: &impl Serialize) -> Result<(), BinaryError> {
+        binary::append(buffer, fields)
     }
 
-    fn read<'a, T: Deserialize<'a>>(fields: &'a [u8]) -> Result<T, postcard::Error> {
-        postcard::from_bytes(fields)
+    fn read<'a, T: Deserialize<'a>>(fields: &'a [u8]) -> Result<T, BinaryError> {
+        binary::decode(fields)
     }
 }
 
@@ -169,7 +169,7 @@ impl Envelope {
     fn write<T: Serialize>(
         buffer: &mut Vec<u8>,
         (id, hops, payload): &(&MessageId, &u16, T),
-    ) -> Result<(), postcard::Error> {
+    ) -> Result<(), BinaryError> {
         Plain::write(buffer, &(id, hops))?;
         let start = buffer.len();
         Plain::write(buffer, payload)?;
@@ -183,7 +183,7 @@ impl Envelope {
         Ok(())
     }
 
-    fn read<T: DeserializeOwned>(fields: &[u8]) -> Result<(MessageId, u16, T), postcard::Error> {
+    fn read<T: DeserializeOwned>(fields: &[u8]) -> Result<(MessageId, u16, T), BinaryError> {
         let (id, hops, payload): (MessageId, u16, &[u8]) = Plain::read(fields)?;
         Ok((id, hops, Plain::read(payload)?))
     }
@@ -194,27 +194,6 @@ fn unknown_broadcast(kind: u8, fields: &[u8]) -> Result<PeerMessage, FrameError>
     let (id, hops, body) = Plain::read(fields).map_err(|source| FrameError::Malformed { kind, source })?;
     check_payload(body)?;
     Ok(PeerMessage::Broadcast { id, hops, payload: Payload::Unknown(Arc::new(Unknown { kind, body: body.into() })) })
-}
-
-/// A postcard flavour that appends to a borrowed buffer. The built-in ones take ownership or copy byte by byte.
-struct Append<'a>(&'a mut Vec<u8>);
-
-impl Flavor for Append<'_> {
-    type Output = ();
-
-    fn try_push(&mut self, byte: u8) -> Result<(), postcard::Error> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), postcard::Error> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> Result<(), postcard::Error> {
-        Ok(())
-    }
 }
 
 // --- addresses ----------------------------------------------------------------------------------------------------

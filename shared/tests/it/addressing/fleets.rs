@@ -94,7 +94,7 @@ fn new_machine_waits_for_its_own_server() {
     net.kill(STAGING_MACHINE.into());
     let heir = net.start_machine(STAGING_MACHINE, &[5]);
     net.run(LONG);
-    assert!(net.origins(heir).is_empty());
+    assert_eq!(net.origins(heir).len(), 0);
 
     net.start_server(5, &[]);
     net.run(LONG);

@@ -18,7 +18,7 @@ use crate::hostile::harness::{addr, hello, update};
 /// Encodes a frame payload without enforcing limits.
 fn payload(kind: u8, fields: &impl Serialize) -> Vec<u8> {
     let mut payload = vec![kind];
-    payload.extend(postcard::to_stdvec(fields).unwrap());
+    payload.extend(postcard::to_vec(fields).unwrap());
     payload
 }
 
@@ -79,7 +79,7 @@ const ID: MessageId = MessageId { source: Source(1), seq: 1 };
 const RANGE: IdRange = IdRange { source: Source(1), first: 1, last: 1 };
 /// Wraps a payload in a broadcast envelope.
 fn enveloped(payload: &impl Serialize) -> (MessageId, u16, Vec<u8>) {
-    (ID, 1, postcard::to_stdvec(payload).unwrap())
+    (ID, 1, postcard::to_vec(payload).unwrap())
 }
 
 const PREFIX: Prefix = Prefix { depth: 0, digits: 0 };

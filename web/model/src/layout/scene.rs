@@ -558,7 +558,7 @@ mod tests {
         let mut scene = Scene::default();
         let (a, b) = (PeerId([1; 32]), PeerId([9; 32]));
         scene.show(&graph(topology(2, &[(a, b)])), SIZE, true);
-        assert!(scene.links.is_empty());
+        assert_eq!(scene.links.len(), 0);
         scene.launch(0.0, (a, b), 1, true);
         for _ in 0..1000 {
             scene.launch(0.0, (a, PeerId([2; 32])), 1, true);

@@ -62,7 +62,7 @@ impl Bulk {
     }
 
     pub fn clearance(&self) -> Clearance {
-        self.session.as_ref().map(|session| session.clearance()).unwrap_or_default()
+        self.session.as_ref().map_or_default(|session| session.clearance())
     }
 
     /// Reads into `buffer`. Returns the byte count, or 0 at end of stream. Cancel safe.

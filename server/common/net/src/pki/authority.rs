@@ -14,6 +14,7 @@ use grapevine_base::{clock, private_file};
 use rcgen::SigningKey as _;
 use rustls::pki_types::CertificateDer;
 use shared::ids::{ClusterName, PeerId};
+use shared::wire::binary;
 use shared::wire::enrolment::{self, Admission, Backup, EnrolmentResponse, JoinRequest, Renewal, Role};
 use shared::wire::labels::Labels;
 use shared::wire::revocations::{RevocationList, SIGNATURE_BYTES};
@@ -265,7 +266,7 @@ impl Authority {
         admission: &Admission,
         binding: &[u8],
     ) -> Result<EnrolmentResponse, AdmissionError> {
-        let admission = enrolment::write(admission).map_err(internal_error)?;
+        let admission = binary::encode(admission).map_err(internal_error)?;
         let signature = self.key().sign_bound(binding, &admission).map_err(internal_error)?;
         Ok(EnrolmentResponse::Admitted { admission, signature })
     }
@@ -420,7 +421,7 @@ mod tests {
             "response is signed by another CA"
         );
         let EnrolmentResponse::Admitted { signature, .. } = response else { panic!("{response:?}") };
-        let others = enrolment::write(&Admission { role: Role::Bridge, ..admission }).unwrap();
+        let others = binary::encode(&Admission { role: Role::Bridge, ..admission }).unwrap();
         let changed = EnrolmentResponse::Admitted { admission: others, signature };
         assert!(verify_response(changed, authority.public(), b"here").is_err());
     }

@@ -15,7 +15,8 @@ use grapevine_base::private_file;
 use grapevine_base::run_as::as_invoker;
 use grapevine_base::secret::{self, RECOVERY_KEY_PREFIX};
 use shared::ids::PeerId;
-use shared::wire::enrolment::{self, Backup, Role, Status};
+use shared::wire::binary;
+use shared::wire::enrolment::{Backup, Role, Status};
 
 use crate::pki::admin::{lock_ca, lock_current_ca};
 use crate::pki::authority::{Authority, FORMER_KEY};
@@ -171,7 +172,7 @@ pub(super) fn has_revoked(backup: &Backup, machine: PeerId) -> bool {
 fn write(path: &Path, backup: &Backup) -> Result<RecoveryKey, BackupError> {
     let mut key = RecoveryKey([0; 32]);
     getrandom::fill(&mut key.0)?;
-    let mut bytes = enrolment::write(backup).map_err(|_too_long| BackupError::Encrypt)?;
+    let mut bytes = binary::encode(backup).map_err(|_too_long| BackupError::Encrypt)?;
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
     cipher.seal_in_place_append_tag(nonce, Aad::from(MAGIC), &mut bytes).map_err(|_refused| BackupError::Encrypt)?;
     let written = as_invoker(|| private_file::write(path, &[MAGIC, &bytes].concat()));
@@ -185,7 +186,7 @@ fn read(path: &Path, key: &RecoveryKey) -> Result<Backup, BackupError> {
     let (cipher, nonce) = key.cipher().ok_or(BackupError::Encrypt)?;
     let opened = cipher.open_in_place(nonce, Aad::from(MAGIC), &mut bytes);
     let opened = opened.map_err(|_refused| BackupError::Locked(path.to_owned()))?;
-    enrolment::read(opened).map_err(|_damaged| BackupError::Other(path.to_owned()))
+    binary::decode(opened).map_err(|_damaged| BackupError::Other(path.to_owned()))
 }
 
 #[cfg(test)]
@@ -207,7 +208,7 @@ mod tests {
             revoked: RevocationList::default(),
         };
         let (key, others) = (write(&path, &backup).unwrap(), write(&other, &backup).unwrap());
-        assert!(read(&path, &key.to_string().parse().unwrap()).unwrap() == backup);
+        assert_eq!(read(&path, &key.to_string().parse().unwrap()).unwrap(), backup);
         assert!(matches!(read(&path, &others), Err(BackupError::Locked(_))));
         let mut bytes = fs::read(&path).unwrap();
         assert!(!bytes.windows(7).any(|part| part == b"PRIVATE") && !format!("{key:?} {backup:?}").contains("PRIVATE"));

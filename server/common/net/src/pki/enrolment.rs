@@ -25,9 +25,8 @@ use rustls::{AlertDescription, ClientConfig, ConnectionCommon, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::enrolment::{
-    self, Admission, EnrolmentResponse, Invitation, JoinRequest, MAX_BYTES, Renewal, Request,
-};
+use shared::wire::binary;
+use shared::wire::enrolment::{Admission, EnrolmentResponse, Invitation, JoinRequest, MAX_BYTES, Renewal, Request};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, Semaphore};
@@ -201,7 +200,7 @@ pub(super) fn verify_response(
         EnrolmentResponse::Admitted { admission, signature }
             if verify_bound(&authority, binding, &admission, &signature) =>
         {
-            enrolment::read(&admission).map_err(|_newer| JoinError::NotTheAuthority)
+            binary::decode(&admission).map_err(|_newer| JoinError::NotTheAuthority)
         }
         EnrolmentResponse::Admitted { .. } => Err(JoinError::NotTheAuthority),
     }
@@ -289,12 +288,12 @@ async fn send_message<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut Framed<S, LengthDelimitedCodec>,
     value: &impl Serialize,
 ) -> io::Result<()> {
-    stream.send(Bytes::from(enrolment::write(value).map_err(io::Error::other)?)).await
+    stream.send(Bytes::from(binary::encode(value).map_err(io::Error::other)?)).await
 }
 
 async fn receive_message<S: AsyncRead + AsyncWrite + Unpin, T: DeserializeOwned>(
     stream: &mut Framed<S, LengthDelimitedCodec>,
 ) -> io::Result<T> {
     let frame = stream.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
-    enrolment::read(&frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    binary::decode(&frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

@@ -6,7 +6,8 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::secret::{self, INVITATION_PREFIX as PREFIX};
-use shared::wire::enrolment::{self, Invitation};
+use shared::wire::binary;
+use shared::wire::enrolment::Invitation;
 
 /// An invitation that displays and parses as a single base64url token.
 #[derive(Clone, PartialEq, Eq)]
@@ -20,7 +21,7 @@ impl fmt::Debug for EncodedInvitation {
 
 impl fmt::Display for EncodedInvitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bytes = enrolment::write(&self.0).map_err(|_too_long| fmt::Error)?;
+        let bytes = binary::encode(&self.0).map_err(|_too_long| fmt::Error)?;
         write!(f, "{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))
     }
 }
@@ -32,7 +33,7 @@ impl FromStr for EncodedInvitation {
     fn from_str(text: &str) -> Result<Self, String> {
         let text = secret::extract(text, PREFIX).ok_or_else(|| format!("an invitation must start with {PREFIX}"))?;
         let bytes = BASE64_URL_SAFE_NO_PAD.decode(text);
-        let invitation = bytes.ok().and_then(|bytes| enrolment::read(&bytes).ok());
+        let invitation = bytes.ok().and_then(|bytes| binary::decode(&bytes).ok());
         invitation.map(Self).ok_or_else(|| "invalid invitation: check that it was copied in full".to_owned())
     }
 }

@@ -8,7 +8,8 @@ use std::{fs, io};
 use grapevine_base::identity::{Key, peer_id_of};
 use grapevine_base::{clock, private_file};
 use shared::ids::PeerId;
-use shared::wire::enrolment::{self, InvitationOut, JoinRequest, OpenInvitation, Role};
+use shared::wire::binary;
+use shared::wire::enrolment::{InvitationOut, JoinRequest, OpenInvitation, Role};
 use shared::wire::labels::{Labelled, Labels};
 
 /// Directory of open invitations. Each remaining use is a file, claimed atomically by renaming it.
@@ -103,7 +104,7 @@ impl Invitations {
         let proof = Proof::of(secret);
         let until_ms = clock::now_ms() + u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
         let open = OpenInvitation { proof_key: proof.key, role, until_ms };
-        let open = enrolment::write(&(open, ephemeral, labels)).map_err(io::Error::other)?;
+        let open = binary::encode(&(open, ephemeral, labels)).map_err(io::Error::other)?;
         fs::create_dir_all(&self.0)?;
         remove_expired(&self.0)?;
         if uses == UNLIMITED_USES {
@@ -221,8 +222,8 @@ fn file_name(invitation: [u8; 16], suffix: &str) -> String {
 fn read(path: &Path) -> Option<Use> {
     let bytes = fs::read(path).ok()?;
     // Release 0.2.0 stored no labels, and release 0.1.0 no `ephemeral` flag either.
-    let unlabelled = || enrolment::read(&bytes).or_else(|_short| enrolment::read(&bytes).map(|open| (open, false)));
-    let stored = enrolment::read(&bytes)
+    let unlabelled = || binary::decode(&bytes).or_else(|_short| binary::decode(&bytes).map(|open| (open, false)));
+    let stored = binary::decode(&bytes)
         .or_else(|_short| unlabelled().map(|(open, ephemeral)| (open, ephemeral, Labels::default())));
     stored.ok().map(|(open, ephemeral, labels)| Use { open, ephemeral, labels })
 }
@@ -267,7 +268,7 @@ mod tests {
         let (dir, secret) = (tempfile::tempdir().unwrap(), [7; 16]);
         let invitations = Invitations(dir.path().to_owned());
         let open = OpenInvitation { proof_key: Proof::of(secret).key, role: Role::Peer, until_ms: u64::MAX };
-        fs::write(dir.path().join(format!("{}-0", id_of(secret))), enrolment::write(&open).unwrap()).unwrap();
+        fs::write(dir.path().join(format!("{}-0", id_of(secret))), binary::encode(&open).unwrap()).unwrap();
         assert_eq!(invitations.list().unwrap()[0].record.remaining, Some(1));
         assert!(!redeem(&invitations, secret).unwrap().ephemeral);
         assert!(redeem(&invitations, secret).is_none());

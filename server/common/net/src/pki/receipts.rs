@@ -13,7 +13,7 @@ use grapevine_base::secret;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use shared::ids::{ClusterName, ContentHash, PeerId};
-use shared::wire::enrolment;
+use shared::wire::binary;
 use shared::wire::receipts::Receipt;
 
 use crate::pki::certificates::{LeafKind, Member, public_key};
@@ -25,7 +25,7 @@ const PREFIX: &str = "gvr1.";
 
 /// Encodes a receipt as text. Returns `None` if serialisation fails.
 pub fn encode(receipt: &Receipt) -> Option<String> {
-    Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(enrolment::write(receipt).ok()?)))
+    Some(format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(binary::encode(receipt).ok()?)))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -76,7 +76,7 @@ impl ReceiptVerifier {
     /// Fails if it is malformed, or its certificate chain or signature is invalid.
     pub fn check(&self, encoded: &str) -> Result<VerifiedReceipt, ReceiptError> {
         let bytes = secret::extract(encoded, PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
-        let receipt: Receipt = bytes.and_then(|bytes| enrolment::read(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
+        let receipt: Receipt = bytes.and_then(|bytes| binary::decode(&bytes).ok()).ok_or(ReceiptError::Damaged)?;
         let certificates = receipt.certificates.each_ref().map(|bytes| CertificateDer::from(bytes.as_slice()));
         let [leaf, intermediate] = &certificates;
         let at = UnixTime::since_unix_epoch(Duration::from_millis(receipt.at_ms));

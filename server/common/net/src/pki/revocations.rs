@@ -17,7 +17,7 @@ use grapevine_base::private_file;
 use parking_lot::{Mutex, RwLock};
 use rcgen::SigningKey as _;
 use shared::ids::{ClusterName, PeerId};
-use shared::wire::enrolment;
+use shared::wire::binary;
 use shared::wire::revocations::{MAX_REVOKED, RevocationList};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -277,13 +277,13 @@ pub(super) fn read(cluster_dir: &Path, cluster: &ClusterName, authority: &[u8; 3
     let list: RevocationList = match fs::read(cluster_dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(RevocationList::default()),
         // If the file is corrupt, peers will send the list again.
-        read => enrolment::read(&read?).unwrap_or_default(),
+        read => binary::decode(&read?).unwrap_or_default(),
     };
     Ok(if is_signed(&list, cluster, authority) { list } else { RevocationList::default() })
 }
 
 fn write(cluster_dir: &Path, list: &RevocationList) -> io::Result<()> {
-    private_file::write(&cluster_dir.join(FILE), &enrolment::write(list).map_err(io::Error::other)?)
+    private_file::write(&cluster_dir.join(FILE), &binary::encode(list).map_err(io::Error::other)?)
 }
 
 /// Adds `machine` to the stored revocation list and signs it. Blocking.

@@ -119,7 +119,7 @@ fn reusable(path: &Path, key: &Path, required: &[String], has_ca: bool) -> Resul
     }
 
     // After a downgrade, Grapevine 0.5.0 issues under one fixed name, whatever the CA's.
-    let issuer = Certificate::from_der(&certificate).ok().map(|it| it.tbs_certificate.issuer.to_string());
+    let issuer = Certificate::from_der(&certificate).ok().map(|it| it.tbs_certificate().issuer().to_string());
     if has_ca
         && common_name(&path.with_file_name(CA_CERTIFICATE)).is_some_and(|name| issuer != Some(format!("CN={name}")))
     {
@@ -182,7 +182,7 @@ fn authority(dir: &Path) -> Result<(Issuer<'static, KeyPair>, String), TrustErro
 
 fn common_name(path: &Path) -> Option<String> {
     let certificate = load(path, pem::certificate).ok()?;
-    let subject = Certificate::from_der(&certificate).ok()?.tbs_certificate.subject.to_string();
+    let subject = Certificate::from_der(&certificate).ok()?.tbs_certificate().subject().to_string();
     subject.strip_prefix("CN=").map(str::to_owned)
 }
 

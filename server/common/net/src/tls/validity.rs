@@ -16,7 +16,7 @@ pub(super) struct Validity {
 
 impl Validity {
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let period = Certificate::from_der(certificate).ok()?.tbs_certificate.validity;
+        let period = *Certificate::from_der(certificate).ok()?.tbs_certificate().validity();
         let [not_before, not_after] =
             [period.not_before, period.not_after].map(|time| UnixTime::since_unix_epoch(time.to_unix_duration()));
         Some(Self { not_before, not_after })

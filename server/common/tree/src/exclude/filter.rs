@@ -150,7 +150,7 @@ impl Filter {
             return Vec::new();
         }
         let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(&self.root).output();
-        let listed = listed.map(|output| output.stdout).unwrap_or_default();
+        let listed = listed.map_or_default(|output| output.stdout);
         let is_left_out = |path: &&Path| {
             let mut hits = Hits::default();
             for (height, part) in path.ancestors().enumerate().filter(|(_, part)| !part.as_os_str().is_empty()) {

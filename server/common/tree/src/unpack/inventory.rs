@@ -147,5 +147,5 @@ impl Lookup {
 }
 
 fn stamp(stat: Option<&Stat>) -> Digest {
-    stat.map(stamp::of).unwrap_or_default()
+    stat.map_or_default(stamp::of)
 }

@@ -51,7 +51,7 @@ impl FormField {
     pub(crate) fn read(headers: &HeaderMap) -> Self {
         let mut field = Self::default();
         let mut exact = None;
-        let mut rest = headers.get(header::CONTENT_DISPOSITION).map(HeaderValue::as_bytes).unwrap_or_default();
+        let mut rest = headers.get(header::CONTENT_DISPOSITION).map_or_default(HeaderValue::as_bytes);
         skip_past(&mut rest, b';');
         while let Some((key, value)) = parameter(&mut rest) {
             match key.to_ascii_lowercase().as_slice() {

@@ -33,7 +33,7 @@ pub(crate) fn order(sort: FileOrder) -> &'static str {
 /// Formats `&name=value` with URL encoding, or an empty string if there is no value.
 pub(crate) fn parameter(name: &str, value: Option<&str>) -> String {
     let encoded = |value: &str| url::form_urlencoded::byte_serialize(value.as_bytes()).collect::<String>();
-    value.map(|value| format!("&{name}={}", encoded(value))).unwrap_or_default()
+    value.map_or_default(|value| format!("&{name}={}", encoded(value)))
 }
 
 /// Truncates `entries` to `limit` and returns a `Link` header if more remain.

@@ -23,7 +23,7 @@ pub(super) struct Frame<'a> {
 impl Frame<'_> {
     pub(super) fn page(self, page: &File) -> String {
         let sections = markdown::sections(page);
-        let title = sections.first().map(|first| first.heading.as_str()).unwrap_or_default();
+        let title = sections.first().map_or_default(|first| first.heading.as_str());
         let body = markdown::to_html(page, &sections, self.root);
         self.fill(title, "", &body, &self.sidebar(page.address(), &sections))
     }
@@ -70,7 +70,7 @@ impl Frame<'_> {
                     write!(html, "<h2>{}</h2><ul>", escape(group))
                 }
                 [Event::Start(Tag::Item), Event::Start(Tag::Link { dest_url, .. }), Event::Text(title)] => {
-                    let address = index.follow(dest_url).map(File::address).unwrap_or_default();
+                    let address = index.follow(dest_url).map_or_default(File::address);
                     let mark = if address == current { " aria-current=\"page\"" } else { "" };
                     let outline = if address == current { outline(sections) } else { String::new() };
                     writeln!(html, "<li><a href=\"{}{address}\"{mark}>{}</a>{outline}</li>", self.root, escape(title))

@@ -44,7 +44,7 @@ fn index() -> Vec<Entry> {
     let mut entries = Vec::new();
     for page in File::pages().filter(|page| !page.address().is_empty()) {
         let sections = markdown::sections(page);
-        let title = sections.first().map(|first| first.heading.clone()).unwrap_or_default();
+        let title = sections.first().map_or_default(|first| first.heading.clone());
 
         for section in sections {
             let mut in_text = BTreeMap::new();

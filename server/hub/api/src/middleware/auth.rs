@@ -4,6 +4,7 @@
 //! accounts, the server trusts `X-User-Id` and grants full access to the clients that [`Exposure`] admits.
 
 use std::borrow::Cow;
+use std::future::ready;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -371,12 +372,13 @@ pub(crate) struct StatusScope(pub(crate) FileScope);
 impl<S: Sync> FromRequestParts<S> for StatusScope {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
-        Ok(Self(match parts.extensions.get::<SignedIn>() {
-            Some(identity) if sees_all_files(Some(identity)) => FileScope::All,
-            Some(identity) => FileScope::User(identity.user.clone()),
-            None => requested_user(parts)?.map_or(FileScope::All, FileScope::User),
-        }))
+    fn from_request_parts(parts: &mut Parts, _state: &S) -> impl Future<Output = Result<Self, ApiError>> {
+        let scope = match parts.extensions.get::<SignedIn>() {
+            Some(identity) if sees_all_files(Some(identity)) => Ok(FileScope::All),
+            Some(identity) => Ok(FileScope::User(identity.user.clone())),
+            None => requested_user(parts).map(|user| user.map_or(FileScope::All, FileScope::User)),
+        };
+        ready(scope.map(Self))
     }
 }
 
@@ -387,12 +389,12 @@ pub(crate) struct Caller(pub UserId);
 impl<S: Sync> FromRequestParts<S> for Caller {
     type Rejection = ApiError;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
+    fn from_request_parts(parts: &mut Parts, _state: &S) -> impl Future<Output = Result<Self, ApiError>> {
         let user = match parts.extensions.get::<SignedIn>() {
-            Some(signed_in) => Some(signed_in.user.clone()),
-            None => requested_user(parts)?,
+            Some(signed_in) => Ok(signed_in.user.clone()),
+            None => requested_user(parts).and_then(|user| user.ok_or(ApiError::MissingUser)),
         };
-        user.map(Self).ok_or(ApiError::MissingUser)
+        ready(user.map(Self))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Keeps a scoped token to its names. Runs after the role has been checked.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -107,8 +108,8 @@ impl TokenScope {
 impl<S: Sync> FromRequestParts<S> for TokenScope {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
-        Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default())
+    fn from_request_parts(parts: &mut Parts, _state: &S) -> impl Future<Output = Result<Self, Infallible>> {
+        ready(Ok(parts.extensions.get::<Self>().cloned().unwrap_or_default()))
     }
 }
 

@@ -321,7 +321,7 @@ pub(crate) fn describe(file: &FileRecord) -> FileOut {
         owner_id: file.owner.to_string(),
         version: file.version.0,
         size_bytes: file.size_bytes,
-        content_hash: file.content.map(|hash| hash.to_string()).unwrap_or_default(),
+        content_hash: file.content.map_or_default(|hash| hash.to_string()),
         created_at: clock::rfc3339(file.created_ms),
         updated_at: clock::rfc3339(file.stored_ms),
         peers_reached: None,

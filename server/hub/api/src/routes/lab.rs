@@ -26,7 +26,7 @@ pub(crate) async fn start(
     State(state): State<AppState>,
     config: Option<JsonBody<LabConfig>>,
 ) -> Result<Response<Body>, ApiError> {
-    let config = config.map(|JsonBody(config)| config).unwrap_or_default();
+    let config = config.map_or_default(|JsonBody(config)| config);
     let run = state.lab.start(config)?;
     let location = [(header::LOCATION, format!("/lab/runs/{}", run.id))];
     Ok((StatusCode::ACCEPTED, location, Json(run)).into_response())

@@ -202,7 +202,7 @@ fn releases_of(hub: &Hub, frame: &Frame) -> Vec<ReleaseEntry> {
         return entries.split_off(entries.len().saturating_sub(SNAPSHOT_RELEASES));
     }
     let ends = frame.entries().first().zip(frame.entries().last());
-    ends.map(|(first, last)| hub.releases(first.seq..last.seq + 1)).unwrap_or_default()
+    ends.map_or_default(|(first, last)| hub.releases(first.seq..last.seq + 1))
 }
 
 impl Subscriber {
@@ -223,7 +223,7 @@ impl Subscriber {
 
     /// Encodes what the client may see of `frame`, after the release events that belong to it.
     async fn messages(&mut self, frame: Arc<Frame>) -> io::Result<Vec<Message>> {
-        let releases = self.releases.as_ref().map(|hub| releases_of(hub, &frame)).unwrap_or_default();
+        let releases = self.releases.as_ref().map_or_default(|hub| releases_of(hub, &frame));
         let releases = self.visibility.filter_releases(releases).await.map_err(io::Error::other)?;
         let visible = self.visibility.filter_frame(frame).await.map_err(io::Error::other)?;
         let mut messages = Vec::new();

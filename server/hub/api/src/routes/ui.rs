@@ -58,7 +58,7 @@ impl Asset {
     pub(crate) fn respond(&self, headers: &HeaderMap) -> Response {
         let (coding, bytes) = self.negotiate(headers);
         let cache_control = if is_hashed(self.name) { CACHE_IMMUTABLE } else { CACHE_REVALIDATE };
-        let tag = format!("\"{}\"", &blake3::hash(bytes).to_hex().get(..32).unwrap_or_default());
+        let tag = format!("\"{}\"", blake3::hash(bytes).to_hex().get(..32).unwrap_or_default());
         let is_cached = Tags::read(headers, &IF_NONE_MATCH).is_some_and(|tags| tags.have(&tag));
         let cache_headers = [(CACHE_CONTROL, cache_control), (VARY, "accept-encoding"), (ETAG, tag.as_str())];
         if is_cached {

@@ -207,9 +207,13 @@ impl Manager for Connector {
         Ok(connection)
     }
 
-    async fn recycle(&self, connection: &mut Connection, _metrics: &Metrics) -> RecycleResult<ConnectError> {
+    fn recycle(
+        &self,
+        connection: &mut Connection,
+        _metrics: &Metrics,
+    ) -> impl Future<Output = RecycleResult<ConnectError>> {
         let is_usable = !connection.is_closed() && self.is_current(connection.primary);
-        if is_usable { Ok(()) } else { Err(RecycleError::message("closed, or not to the primary")) }
+        std::future::ready(is_usable.ok_or_else(|| RecycleError::message("closed, or not to the primary")))
     }
 }
 

@@ -68,7 +68,7 @@ impl PooledSession {
     fn prepare(&self, statement: &str, params: Params<'_>) -> Result<(Statement, Vec<Parameter>), DbError> {
         let (client, text) = (self.client()?, statement.replace('?', "$"));
         let statement = self.runtime.block_on(self.receive(RESPONSE_TIMEOUT, client.prepare_cached(&text)))?;
-        Ok((statement, params.iter().map(|value| Parameter::new(*value)).collect::<Result<_, _>>()?))
+        Ok((statement, params.iter().map(|value| Parameter::new(*value)).collect()))
     }
 
     /// Sends the queued statements and then `last` without waiting in between, and returns the first error.

@@ -4,8 +4,8 @@ use std::error::Error;
 
 use bytes::BytesMut;
 use grapevine_sqlite::DbError;
-use grapevine_storage::sql::Row;
-use rusqlite::types::{ToSqlOutput, Value, ValueRef};
+use grapevine_storage::sql::{Param, Row};
+use rusqlite::types::{Value, ValueRef};
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
 type ConversionError = Box<dyn Error + Sync + Send>;
@@ -15,15 +15,14 @@ type ConversionError = Box<dyn Error + Sync + Send>;
 pub(super) struct Parameter(Value);
 
 impl Parameter {
-    pub(super) fn new(value: &dyn rusqlite::ToSql) -> Result<Self, DbError> {
-        Ok(Self(match value.to_sql()? {
-            ToSqlOutput::Owned(value) => value,
-            ToSqlOutput::Borrowed(ValueRef::Null) => Value::Null,
-            ToSqlOutput::Borrowed(ValueRef::Integer(number)) => Value::Integer(number),
-            ToSqlOutput::Borrowed(ValueRef::Text(text)) => Value::Text(String::from_utf8_lossy(text).into_owned()),
-            ToSqlOutput::Borrowed(ValueRef::Blob(bytes)) => Value::Blob(bytes.to_vec()),
-            other => return Err(DbError::Rejected(format!("unsupported parameter {other:?}"))),
-        }))
+    pub(super) fn new(param: &dyn Param) -> Self {
+        Self(match param.value() {
+            ValueRef::Null => Value::Null,
+            ValueRef::Integer(number) => Value::Integer(number),
+            ValueRef::Real(number) => Value::Real(number),
+            ValueRef::Text(text) => Value::Text(String::from_utf8_lossy(text).into_owned()),
+            ValueRef::Blob(bytes) => Value::Blob(bytes.to_vec()),
+        })
     }
 }
 

@@ -81,7 +81,7 @@ impl Roster {
             let active = stored.rollout.as_ref().filter(|rollout| rollout.is_active());
             let key = active.and_then(|it| key_of(&it.candidate.update)).or_else(|| self.key_of_file(file));
             let key = key.or(claimed.get(file).copied());
-            let seen = key.map(|key| self.observations(key, file, active)).unwrap_or_default();
+            let seen = key.map_or_default(|key| self.observations(key, file, active));
             view.observations.insert(file.clone(), Observations { pulse: pulse.clone(), ..seen });
             view.forgotten
                 .extend(stored.turns.slots.iter().map(|it| it.machine).filter(|id| self.forgotten.contains_key(id)));
@@ -218,7 +218,7 @@ impl Roster {
             let runs = record.and_then(|record| record.runs.as_ref());
             let file = self.file_of(*name).or(runs.map(|runs| &runs.file));
             let stored = file.and_then(|file| ledger.get(file));
-            let Claim { number, need, .. } = record.map(|record| record.claim).unwrap_or_default();
+            let Claim { number, need, .. } = record.map_or_default(|record| record.claim);
 
             let live = file.and_then(|file| machine.live.get(file)?.first().copied());
             let latest = stored.and_then(|it| it.latest).unwrap_or(Version::FIRST);

@@ -45,7 +45,7 @@ impl<'a> Survey<'a> {
     }
 
     pub(super) fn facts_of(&self, id: &PeerId) -> MachineFacts {
-        self.position(id).and_then(|it| self.rows.get(it)).map(|(_, facts)| facts.clone()).unwrap_or_default()
+        self.position(id).and_then(|it| self.rows.get(it)).map_or_default(|(_, facts)| facts.clone())
     }
 
     /// Adds the releases of a name, which need not be published. A `promoted` candidate is already the version.
@@ -141,8 +141,8 @@ impl Roster {
 
     /// Returns the first machines that are in the middle of a change of the name.
     pub(crate) fn changing(&self, name: NameKey) -> Vec<Changing> {
-        let describe = |(id, machine)| {
-            let activity = Instance::of_name(PeerId::clone(id), machine, name).own_activity(None)?;
+        let describe = |(id, machine): (&PeerId, _)| {
+            let activity = Instance::of_name(*id, machine, name).own_activity(None)?;
             activity.is_changing().then(|| Changing { name: machine.name.clone(), activity })
         };
         let mut changing: Vec<_> = self.machines.iter().filter_map(describe).collect();

@@ -48,8 +48,7 @@ impl Strays {
     }
 
     pub(super) fn pop_due(&mut self, now: Instant) -> Option<u64> {
-        self.held.front().filter(|(due, _)| *due <= now)?;
-        self.held.pop_front().map(|(_, tag)| tag)
+        self.held.pop_front_if(|(due, _)| *due <= now).map(|(_, tag)| tag)
     }
 
     /// Returns `true` once, when no such event has arrived for a while.

@@ -56,6 +56,7 @@ struct Unacked {
     envelope: Envelope,
 }
 
+#[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
 impl Broker for Embedded {
     type Publisher = EmbeddedPublisher;
     type Deliveries = EmbeddedDeliveries;
@@ -147,6 +148,7 @@ pub struct EmbeddedPublisher {
     in_flight: FuturesUnordered<oneshot::Receiver<(Uuid, Outcome)>>,
 }
 
+#[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
 impl Publisher for EmbeddedPublisher {
     async fn send(&mut self, messages: Vec<Message>) -> Result<(), BrokerError> {
         let mut state = self.broker.inner.state.lock();
@@ -191,6 +193,7 @@ impl EmbeddedDeliveries {
     }
 }
 
+#[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
 impl Deliveries for EmbeddedDeliveries {
     async fn next(&mut self) -> Result<Delivery, BrokerError> {
         loop {

@@ -16,7 +16,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use grapevine_blob::error::BlobError;
 use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
-use rusqlite::params;
 use shared::ids::ContentHash;
 use shared::wire::layout::Layout;
 use tokio::sync::Semaphore;
@@ -25,7 +24,7 @@ use uuid::Uuid;
 use crate::blobs::bucket::Bucket;
 use crate::blobs::error::unavailable;
 use crate::database::SharedDb;
-use crate::sql::{Sql, json_list, to_column};
+use crate::sql::{Sql, json_list, params, to_column};
 
 /// Keys leased at once, so that most uploads need no commit of their own for that.
 const LEASE_BATCH: usize = 32;

@@ -8,7 +8,6 @@ use grapevine_blob::Blob;
 use grapevine_blob::error::BlobError;
 use grapevine_blob::manifests::parse_valid;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::content::sharing::{Matches, Packing, plan};
 use shared::ids::ContentHash;
 use shared::wire::layout::{Extent, Layout};
@@ -16,7 +15,7 @@ use shared::wire::layout::{Extent, Layout};
 use crate::blobs::error::unavailable;
 use crate::blobs::objects::{LeasedKey, Objects};
 use crate::blobs::upload::Upload;
-use crate::sql::{Sql, json_list};
+use crate::sql::{Sql, json_list, params};
 
 /// How an uploaded object is completed by the packs of its base.
 #[derive(Debug)]

@@ -2,12 +2,11 @@
 //! reports of offline machines.
 
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::PeerId;
 use uuid::Uuid;
 
 use crate::database::SharedDb;
-use crate::sql::{Sql, json_list};
+use crate::sql::{Sql, json_list, params};
 
 pub(crate) const ACCOUNTS: &str = "accounts";
 pub(crate) const SESSIONS: &str = "sessions";

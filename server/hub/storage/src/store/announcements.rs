@@ -4,12 +4,11 @@
 use grapevine_control::wire::notification::{Announced, Backlogs};
 use grapevine_control::wire::releases::Note;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shared::ids::{FileId, Version};
 
-use crate::sql::{Sql, encoding_error};
+use crate::sql::{Sql, encoding_error, params};
 use crate::store::error::StoreError;
 use crate::store::{Store, metadata, notes};
 

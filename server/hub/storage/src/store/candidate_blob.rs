@@ -6,11 +6,10 @@
 
 use grapevine_control::wire::trial::candidate_id;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, PeerId, Version};
 
-use crate::sql::{Sql, to_column};
+use crate::sql::{Sql, params, to_column};
 use crate::store::metadata::{self, FileRecord, select_versions};
 
 /// The placeholder itself is at version 1.

@@ -5,10 +5,9 @@ use std::ops::RangeInclusive;
 
 use grapevine_control::wire::deploy_status::{LiveRelease, Outcome};
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{FileId, PeerId, Version};
 
-use crate::sql::{Row, Sql, column_error, encoding_error, to_column};
+use crate::sql::{Row, Sql, column_error, encoding_error, params, to_column};
 use crate::store::Store;
 use crate::store::error::StoreError;
 

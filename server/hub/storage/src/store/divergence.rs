@@ -98,9 +98,7 @@ impl Divergence {
         let local = |gap: &VersionGap| gap.local.map_or_else(|| "none".to_owned(), |local| format!("v{local}"));
         let hint = |file: &FileId| {
             let sealed = self.entries.get(file).filter(|it| it.content.is_none() && it.size_bytes > 0 && !it.deleted);
-            sealed
-                .map(|it| format!("; if no reader has the confidential {:?}, push it again", it.name))
-                .unwrap_or_default()
+            sealed.map_or_default(|it| format!("; if no reader has the confidential {:?}, push it again", it.name))
         };
         let named = self.files.iter().take(MAX_LISTED);
         let named: Vec<String> = named

@@ -10,7 +10,6 @@ use grapevine_base::error_chain::explain;
 use grapevine_base::timers::scaled;
 use grapevine_sqlite::DbError;
 use parking_lot::{Mutex, MutexGuard};
-use rusqlite::params;
 use shared::ids::{ContentHash, PeerId, UserId};
 use tokio::time::timeout;
 use tracing::warn;
@@ -19,7 +18,7 @@ use uuid::Uuid;
 use crate::blobs::cache::Cache;
 use crate::blobs::objects::Objects;
 use crate::installation::Installation;
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::host::deliveries::Deliveries;
 
 /// Seconds without a heartbeat after which a host counts as lost.

@@ -7,11 +7,10 @@
 use std::sync::atomic::Ordering;
 
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::PeerId;
 
-use crate::sql::{Sql, to_column};
+use crate::sql::{Sql, params, to_column};
 use crate::store::error::StoreError;
 use crate::store::metadata;
 use crate::store::{Store, StoreInner, outbox};

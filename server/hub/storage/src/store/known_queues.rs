@@ -1,9 +1,8 @@
 //! Records the broker queues this server has used, because an abandoned queue may still hold messages.
 
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::Store;
 use crate::store::error::StoreError;
 

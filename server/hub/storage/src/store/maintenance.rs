@@ -117,7 +117,7 @@ impl Store {
     async fn health_check_loop(&self) {
         let mut ticks = interval(CHECK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for tick in 0_u32.. {
+        for tick in 0_u32..=u32::MAX {
             ticks.tick().await;
             let (inner, db) = (Arc::clone(&self.inner), self.db.clone());
             let check = spawn_blocking(move || {
@@ -219,7 +219,7 @@ impl StoreInner {
                 throttle.over(Instant::now()).into_iter().for_each(|text| info!("free-space checks recovered {text}"));
             }
             Err(error) => {
-                let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+                let cause = std::error::Error::source(&error).map_or_default(ToString::to_string);
                 if let Some(text) = throttle.failed(&format!("{error}: {cause}"), Instant::now()) {
                     warn!("failed to check free space or allocate the disk reserve: {text}");
                 }

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::unicode::fold;
 use grapevine_sqlite::DbError;
-use rusqlite::{Connection, params};
+use rusqlite::Connection;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use shared::wire::update::FileUpdate;
 
 use crate::blobs::writer::UNCOMPUTED_SHA256;
-use crate::sql::{Row, Sql, json_list, to_column};
+use crate::sql::{Row, Sql, json_list, params, to_column};
 
 /// One version of a file in the catalogue. Times are Unix milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,11 +7,10 @@ use grapevine_base::clock;
 use grapevine_control::wire::releases::{AbortedOut, Note};
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, Version};
 
-use crate::sql::{Sql, encoding_error, to_column};
+use crate::sql::{Sql, encoding_error, params, to_column};
 use crate::store::Store;
 use crate::store::error::StoreError;
 
@@ -83,7 +82,7 @@ pub(super) fn add_for_rollout(sql: &dyn Sql, Rollout { candidate, .. }: &Rollout
     let file = candidate.update.file.as_str();
     let [started_ms, base, size_bytes] =
         [candidate.rollout, candidate.base.0, candidate.update.size_bytes].map(to_column);
-    let content = candidate.update.content.map(|hash| hash.to_string()).unwrap_or_default();
+    let content = candidate.update.content.map_or_default(|hash| hash.to_string());
     let json = serde_json::to_string(note).map_err(encoding_error)?;
     let insert =
         "INSERT INTO rollout_notes (file, started_ms, base, content, size_bytes, note) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";

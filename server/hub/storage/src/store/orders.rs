@@ -5,10 +5,9 @@ use grapevine_control::wire::set::{Tie, tie};
 use grapevine_control::wire::turn::Hold;
 use grapevine_control::wire::urgency::URGENCY_MS;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{FileId, PeerId};
 
-use crate::sql::{Sql, encoding_error};
+use crate::sql::{Sql, encoding_error, params};
 use crate::store::Store;
 use crate::store::error::StoreError;
 

@@ -6,14 +6,13 @@ use std::collections::BTreeSet;
 use grapevine_base::clock;
 use grapevine_blob::error::BlobError;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ContentHash, FileId, ManifestHash, PeerId, UserId, Version};
 use shared::wire::queue::{ChangeKind, FileEvent};
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::sql::{Row, Sql, column_error, encoding_error, json_list, to_column};
+use crate::sql::{Row, Sql, column_error, encoding_error, json_list, params, to_column};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, LatestVersion, count};
 use crate::store::{OutboxRow, Store, readers};

@@ -4,10 +4,9 @@
 
 use grapevine_control::wire::trial::{CANDIDATE_PREFIX, candidate_id};
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{ContentHash, FileId};
 
-use crate::sql::{Sql, to_column};
+use crate::sql::{Sql, params, to_column};
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};

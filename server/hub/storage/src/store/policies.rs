@@ -10,12 +10,11 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::PolicyRecord;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId, UserId};
 use tracing::warn;
 
-use crate::sql::{Sql, encoding_error};
+use crate::sql::{Sql, encoding_error, params};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;

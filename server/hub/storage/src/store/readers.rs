@@ -7,13 +7,12 @@ use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
 use grapevine_control::wire::trial::CANDIDATE_PREFIX;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::labels::Labels;
 use shared::wire::seal::{Opening, Salt, Seal};
 use shared::wire::update::FileUpdate;
 
-use crate::sql::{Row, Sql, column_error, json_list, to_column};
+use crate::sql::{Row, Sql, column_error, json_list, params, to_column};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::{OutboxRow, Store, StoreInner, search};

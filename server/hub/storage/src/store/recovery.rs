@@ -6,14 +6,13 @@ use std::sync::Arc;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::damage::BlobFault;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{ContentHash, FileId, PeerId};
 use shared::wire::directory;
 use shared::wire::update::FileUpdate;
 use tracing::info;
 use uuid::Uuid;
 
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, FileState};
 use crate::store::{Store, StoreInner, outbox};

@@ -6,11 +6,10 @@ use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_control::wire::trial::RolloutId;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::FileId;
 use shared::wire::labels::Labels;
 
-use crate::sql::{Row, Sql};
+use crate::sql::{Row, Sql, params};
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::status::FileScope;

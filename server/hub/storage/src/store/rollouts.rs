@@ -10,10 +10,9 @@ use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
 use grapevine_control::wire::set::Tie;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::FileId;
 
-use crate::sql::{Sql, encoding_error, to_column};
+use crate::sql::{Sql, encoding_error, params, to_column};
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};

@@ -15,14 +15,13 @@ use grapevine_blob::error::BlobError;
 use grapevine_blob::listing::DAMAGED_DIR;
 use grapevine_blob::{Blob, directory};
 use grapevine_control::wire::trial::CANDIDATE_PREFIX;
-use rusqlite::params;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::{ChunkLocation, Manifest};
 use shared::content::sharing::chunks;
 use shared::ids::{ChunkHash, ContentHash};
 use shared::wire::directory::is_directory;
 
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord, select_versions};

@@ -3,12 +3,11 @@
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::{fold, nfc};
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::rest::FileOrder;
 
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::metadata::{FileRecord, record, select_versions};
 
 /// Sorts after every hexadecimal digit, and so after every ID.

@@ -1,9 +1,7 @@
 //! Records the CA key under which the whole catalogue was last published with signatures.
 
-use rusqlite::params;
-
 use crate::installation::set_meta;
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::Store;
 use crate::store::error::StoreError;
 

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use rusqlite::params;
 use shared::ids::{FileId, UserId, Version};
 
-use crate::sql::{Sql, json_list};
+use crate::sql::{Sql, json_list, params};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::{Store, latest_if_visible, search};

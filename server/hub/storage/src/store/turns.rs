@@ -7,10 +7,9 @@ use grapevine_control::wire::order::StandingOrders;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{FileId, PeerId};
 
-use crate::sql::{Row, Sql, encoding_error};
+use crate::sql::{Row, Sql, encoding_error, params};
 use crate::store::error::StoreError;
 use crate::store::{Store, orders, policies};
 

@@ -91,7 +91,7 @@ async fn created_file_round_trips(backend: &impl Backend) {
     assert_eq!(read(&store, &empty).await.unwrap(), b"");
     let others = store.file(file.id, user("bob"), None).await;
     assert!(matches!(others, Err(StoreError::NotFound)), "{others:?}");
-    assert!(store.list(user("bob"), None, 10).await.unwrap().is_empty());
+    assert_eq!(store.list(user("bob"), None, 10).await.unwrap().len(), 0);
 }
 
 async fn replace_keeps_history(backend: &impl Backend) {
@@ -193,7 +193,7 @@ async fn delete_publishes_a_tombstone(backend: &impl Backend) {
             let gone = store.file(first.id.clone(), user(who), version).await;
             assert!(matches!(gone, Err(StoreError::NotFound)), "{gone:?}");
         }
-        assert!(store.list(user(who), None, 10).await.unwrap().is_empty());
+        assert_eq!(store.list(user(who), None, 10).await.unwrap().len(), 0);
     }
     assert!(matches!(replace(&store, &first, Precondition::ANY, b"x").await, Err(StoreError::NotFound)));
     assert!(matches!(read(&store, &first).await, Err(StoreError::NotFound)));
@@ -396,7 +396,7 @@ async fn aborted_upload_is_cleaned_up(backend: &impl Backend) {
     drop(large);
     eventually("temporary files are removed", async || backend.incomplete_uploads() == 0).await;
     assert!(!backend.has_blob(hash(b"nobody's")));
-    assert!(store.list(user("alice"), None, 10).await.unwrap().is_empty());
+    assert_eq!(store.list(user("alice"), None, 10).await.unwrap().len(), 0);
     assert_eq!(store.outbox_counts().await.unwrap(), (0, 0));
 }
 
@@ -422,7 +422,7 @@ async fn orphaned_blob_is_harmless(backend: &impl Backend) {
     backend.open().await.close(TIMEOUT).await;
     backend.put(b"left alone");
     let store = backend.open().await;
-    assert!(store.list(user("alice"), None, 10).await.unwrap().is_empty());
+    assert_eq!(store.list(user("alice"), None, 10).await.unwrap().len(), 0);
     let file = create(&store, "alice", "a", b"left alone").await;
     assert_eq!(read(&store, &file).await.unwrap(), b"left alone");
     store.close(TIMEOUT).await;

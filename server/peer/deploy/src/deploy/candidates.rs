@@ -503,7 +503,7 @@ impl Candidates {
 
 /// Names a version as status messages do.
 fn identify(Goal { update, content, is_confidential, .. }: &Goal) -> (FileId, Revision) {
-    (update.file.clone(), Revision::new(update.version, Some(*content).filter(|_| !is_confidential)))
+    (update.file.clone(), Revision::new(update.version, (!is_confidential).then_some(*content)))
 }
 
 fn name_of(update: &FileUpdate) -> Option<QualifiedName> {

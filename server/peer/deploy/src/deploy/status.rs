@@ -130,7 +130,7 @@ impl Statuses {
     /// Returns all inputs of a deployment, except whether the peer is stopping.
     pub(super) fn wanted(&self, index: usize, candidates: &Candidates) -> Wanted {
         let slot = self.slots.get(&index);
-        let awaited = slot.map(|slot| slot.awaited.clone()).unwrap_or_default();
+        let awaited = slot.map_or_default(|slot| slot.awaited.clone());
         let wanted = candidates.wanted(index);
         // The first push can arrive before the peer knows that its catalogue is complete.
         let first_ms = wanted.latest.as_ref().filter(|it| it.version == Version::FIRST).map(|it| it.stamp.wall_ms());

@@ -111,7 +111,7 @@ impl Releases {
         drop(spare);
         if let Copies::Omitted { needed } = copies {
             let describe = |it: Space| format!("{} and {}", counted(it.inodes, "inode"), bytes(it.bytes));
-            fs::write(linked_path(&path), needed.map(describe).unwrap_or_default())?;
+            fs::write(linked_path(&path), needed.map_or_default(describe))?;
         }
 
         let early_copies = blob.manifest().map(|it| room.early_copies.take(it.name(), &releases_path(self.link())));

@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn apply_event(active: &mut PeerConditions, at: PeerEndpoint, event: &NodeEvent) -> Vec<(Condition, bool)> {
-        let changes = change(at, event).map(|change| active.apply(at.peer, change)).unwrap_or_default();
+        let changes = change(at, event).map_or_default(|change| active.apply(at.peer, change));
         changes.into_iter().map(|(condition, message)| (condition, message.is_some())).collect()
     }
 

@@ -223,7 +223,7 @@ impl Confidential {
 
     /// Decides whether the machine reads a file, and starts or ends its use.
     fn assess(&mut self, file: &FileId) {
-        let labels = self.labels.as_ref().map(|labels| labels.borrow().clone()).unwrap_or_default();
+        let labels = self.labels.as_ref().map_or_default(|labels| labels.borrow().clone());
         let Some(Entry { restriction, .. }) = self.files.get_mut(file) else { return };
         restriction.exclusion =
             if self.is_on_server { Some(ON_A_SERVER.to_owned()) } else { labels.exclusion(&restriction.seal.readers) };

@@ -65,7 +65,7 @@ pub(super) fn advert(config: &PeerConfig, is_on_server: bool) -> Advert {
 }
 
 pub(super) fn describe(policy: &TransferPolicy, zone: Option<ZoneId>, cluster: &Cluster) -> Advert {
-    let labels = cluster.labels().map(|labels| labels.borrow().clone()).unwrap_or_default();
+    let labels = cluster.labels().map_or_default(|labels| labels.borrow().clone());
     transfer::advert::describe(policy, zone, &labels)
 }
 

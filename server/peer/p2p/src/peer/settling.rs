@@ -61,7 +61,7 @@ pub struct PeerStatus(Option<Arc<Tracker>>);
 
 impl PeerStatus {
     pub fn unfinished(&self) -> Unfinished {
-        let (in_progress, failed) = self.0.as_ref().map(|tracker| tracker.unfinished()).unwrap_or_default();
+        let (in_progress, failed) = self.0.as_ref().map_or_default(|tracker| tracker.unfinished());
         Unfinished { in_progress, failed }
     }
 
@@ -72,12 +72,12 @@ impl PeerStatus {
 
     /// Like [`Self::unfinished`], but ignores the versions that arrive after the first call.
     pub fn backlog(&self) -> Unfinished {
-        let (in_progress, failed) = self.0.as_ref().map(|tracker| tracker.backlog()).unwrap_or_default();
+        let (in_progress, failed) = self.0.as_ref().map_or_default(|tracker| tracker.backlog());
         Unfinished { in_progress, failed }
     }
 
     pub fn active_conditions(&self) -> Vec<ConditionCode> {
-        self.0.as_ref().map(|tracker| tracker.conditions()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|tracker| tracker.conditions())
     }
 
     /// Counts the servers that list the peer as online.
@@ -86,11 +86,11 @@ impl PeerStatus {
     }
 
     pub fn zoning(&self) -> Arc<Zoning> {
-        self.0.as_ref().map(|tracker| Arc::clone(&tracker.zoning)).unwrap_or_default()
+        self.0.as_ref().map_or_default(|tracker| Arc::clone(&tracker.zoning))
     }
 
     /// Measures the file systems that hold releases. Blocking.
     pub fn deployment_disks(&self) -> Vec<Disk> {
-        self.0.as_ref().map(|tracker| tracker.deployment_disks()).unwrap_or_default()
+        self.0.as_ref().map_or_default(|tracker| tracker.deployment_disks())
     }
 }

@@ -155,7 +155,7 @@ mod tests {
             let (patch, is_patch) = Compression::default().attempt(&chunk, make_patch(&chunk, &base)).unwrap();
             assert!(is_patch && patch.len() < len / 50, "{} of {len}", patch.len());
             let max_bytes = u32::try_from(len).unwrap();
-            assert!(apply_patch(&patch, &base, max_bytes) == Some(chunk));
+            assert_eq!(apply_patch(&patch, &base, max_bytes), Some(chunk));
             assert_eq!((decompress(&patch, max_bytes), apply_patch(&patch, &base, max_bytes - 1)), (None, None));
         }
     }

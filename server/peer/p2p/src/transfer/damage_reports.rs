@@ -38,6 +38,6 @@ impl DamageReports {
     }
 
     pub(super) fn take(&self, dir: &Path) -> Reports {
-        self.0.lock().get_mut(dir).map(std::mem::take).unwrap_or_default()
+        self.0.lock().get_mut(dir).map_or_default(std::mem::take)
     }
 }

@@ -181,7 +181,7 @@ fn policy_survives_rotation_and_restore_and_is_not_a_machine() {
     let (ca, replacement) = (Host::ca(), Host::empty());
     assert!(matches!(admin::revoke(ca.dir(), &RESERVED_ID.to_string()), Err(ClusterError::UnknownMachine(_))));
     for _ in 0..2 {
-        assert!(rotation::rotate(ca.dir()).unwrap().left.is_empty());
+        assert_eq!(rotation::rotate(ca.dir()).unwrap().left.len(), 0);
         ca.assert_announces_policy();
     }
     ca.copy_ca_to(&replacement);

@@ -50,7 +50,7 @@ impl Nodes {
     /// Returns `HOST:PORT` of the preferred node.
     pub(super) fn address(&self) -> String {
         let preferred = self.uris.get(self.preferred.load(Ordering::Relaxed));
-        preferred.map(|uri| format!("{}:{}", uri.authority.host, uri.authority.port)).unwrap_or_default()
+        preferred.map_or_default(|uri| format!("{}:{}", uri.authority.host, uri.authority.port))
     }
 
     pub(super) fn prefer(&self, node: usize) {

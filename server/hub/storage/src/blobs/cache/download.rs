@@ -84,7 +84,7 @@ impl Cache {
         let mut packs: Vec<_> = located.layout.packs().iter().zip(&draft.missing).collect();
         packs.retain(|(_, missing)| !missing.is_empty());
         packs.sort_by_key(|(pack, _)| pack.data_bytes);
-        let mut own = Some(own).filter(|_| !located.layout.is_layered());
+        let mut own = (!located.layout.is_layered()).then_some(own);
         for (number, (pack, missing)) in packs.iter().enumerate() {
             let object = match own.take() {
                 Some(own) => own,
@@ -119,7 +119,7 @@ impl Cache {
             Some((blob, manifest))
         };
         let base = relatives.iter().filter(|content| **content != manifest.content()).find_map(open);
-        let matches = base.as_ref().map(|(_, base)| Matches::between(manifest, base)).unwrap_or_default();
+        let matches = base.as_ref().map_or_default(|(_, base)| Matches::between(manifest, base));
         let (file, path) = NamedTempFile::new_in(&self.blobs.temp_dir).map_err(failed)?.into_parts();
         file.set_len(manifest.size_bytes()).map_err(failed)?;
         let blob = match &base {
@@ -140,7 +140,7 @@ impl Cache {
         for extents in &mut missing {
             extents.sort_by_key(|extent: &Extent| extent.offset);
         }
-        Ok(Draft { blob, path, suppliers: base.map(|_| relatives.to_vec()).unwrap_or_default(), missing })
+        Ok(Draft { blob, path, suppliers: base.map_or_default(|_| relatives.to_vec()), missing })
     }
 
     /// Writes the `missing` parts of a pack to their places in `blob`.

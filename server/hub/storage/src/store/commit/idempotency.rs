@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 use grapevine_base::clock;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{FileId, UserId, Version};
 
-use crate::sql::{Row, Sql, encoding_error, to_column};
+use crate::sql::{Row, Sql, encoding_error, params, to_column};
 use crate::store::commit::{Content, Effect, Outcome, Request, Staging, Target};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};

@@ -74,7 +74,7 @@ impl StoreInner {
     ) -> Result<Plan, CommitError> {
         if let Some(expected) = &request.if_changed_at {
             let release = latest.clone().map(|latest| crate::store::releases::release(sql, latest)).transpose()?;
-            if *expected != release.map(|release| release.changed_at()).unwrap_or_default() {
+            if *expected != release.map_or_default(|release| release.changed_at()) {
                 return Err(CommitError::Changed);
             }
         }

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use grapevine_base::names::name_key;
 use grapevine_control::wire::set::{Companion, Tie};
-use rusqlite::params;
 use shared::ids::Version;
 
-use crate::sql::{Sql, to_column};
+use crate::sql::{Sql, params, to_column};
 use crate::store::catalogue::Committed;
 use crate::store::commit::plan::{Plan, Step, Terms};
 use crate::store::commit::{

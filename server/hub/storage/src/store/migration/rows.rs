@@ -2,10 +2,9 @@
 
 use grapevine_base::unicode::fold;
 use grapevine_sqlite::DbError;
-use rusqlite::ToSql;
-use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::types::ValueRef;
 
-use crate::sql::{Row, Sql};
+use crate::sql::{Param, Row, Sql};
 
 pub(super) struct Table {
     pub(super) name: &'static str,
@@ -68,12 +67,12 @@ impl Table {
         let mut found = 0_u128;
         source.for_each(&select, &[], &mut |row| {
             expected = expected.wrapping_add(fingerprint(row, count)?);
-            let values = (0..count).map(|index| row.value(index).map(ToSqlOutput::Borrowed));
-            let mut values = values.collect::<Result<Vec<_>, _>>()?;
-            if is_versions {
-                values.extend([origin.into(), fold(&row.get::<String>(0)?).into()]);
+            let mut values = (0..count).map(|index| row.value(index)).collect::<Result<Vec<_>, _>>()?;
+            let folded = if is_versions { Some(fold(&row.get::<String>(0)?)) } else { None };
+            if let Some(folded) = &folded {
+                values.extend([origin.value(), folded.value()]);
             }
-            target.submit(&insert, &values.iter().map(|value| value as &dyn ToSql).collect::<Vec<_>>())
+            target.submit(&insert, &values.iter().map(|value| value as &dyn Param).collect::<Vec<_>>())
         })?;
         target
             .for_each(&select, &[], &mut |row| fingerprint(row, count).map(|hash| found = found.wrapping_add(hash)))?;

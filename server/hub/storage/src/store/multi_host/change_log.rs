@@ -4,10 +4,9 @@
 //! its previous query, and asks for the transactions that were invisible in it.
 
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::wire::installation::LoggedChange;
 
-use crate::sql::{Row, Sql, to_column};
+use crate::sql::{Params, Row, Sql, params, to_column};
 use crate::store::host::deliveries::MAX_AWAITED;
 
 /// A snapshot in PostgreSQL's text form, and changes in commit order per file.
@@ -39,7 +38,7 @@ pub(super) fn prune(sql: &dyn Sql) -> Result<(), DbError> {
     sql.submit(delete, params![to_column(MAX_AWAITED as u64)])
 }
 
-fn read(sql: &dyn Sql, select: &str, params: &[&dyn rusqlite::ToSql]) -> Result<Batch, DbError> {
+fn read(sql: &dyn Sql, select: &str, params: Params<'_>) -> Result<Batch, DbError> {
     let (mut snapshot, mut changes) = (String::new(), Vec::new());
     sql.for_each(select, params, &mut |row: &dyn Row| {
         snapshot = row.get(0)?;

@@ -9,11 +9,10 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
-use rusqlite::params;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use crate::sql::Sql;
+use crate::sql::{Sql, params};
 use crate::store::Store;
 use crate::store::catalogue::NewObject;
 use crate::store::commit::{CommitError, Content, Outcome, Request, Target};

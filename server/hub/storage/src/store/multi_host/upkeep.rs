@@ -7,7 +7,6 @@ use grapevine_base::log_throttle::LogThrottle;
 use grapevine_base::timers::scaled;
 use grapevine_blob::damage::BlobFault;
 use grapevine_sqlite::DbError;
-use rusqlite::params;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
@@ -17,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
-use crate::sql::{Sql, json_list};
+use crate::sql::{Sql, json_list, params};
 use crate::store::bad_blobs::BadBlob;
 use crate::store::commit::idempotency;
 use crate::store::error::StoreError;

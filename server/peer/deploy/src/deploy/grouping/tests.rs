@@ -26,7 +26,7 @@ fn table(name: &str, path: &str, reload: &str, drain: &str) -> Target {
 
 fn describe(services: &[Vec<Arc<Target>>]) -> Vec<String> {
     let member = |it: &Arc<Target>| {
-        format!("{}{}", it.deployment.path.display(), it.removal.map(|why| format!(":{why:?}")).unwrap_or_default())
+        format!("{}{}", it.deployment.path.display(), it.removal.map_or_default(|why| format!(":{why:?}")))
     };
     services.iter().map(|service| service.iter().map(member).collect::<Vec<_>>().join(" ")).collect()
 }

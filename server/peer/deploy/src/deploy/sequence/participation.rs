@@ -40,7 +40,7 @@ impl Participation {
     /// Keeps the end of an earlier sequence's trial, whose grant the server no longer counts.
     pub(super) fn after(former: Option<TrialReport>) -> Self {
         let spent = former.filter(|it| is_spent(&it.progress));
-        spent.map(|it| Self::new(&it.file, it.rollout, it.progress)).unwrap_or_default()
+        spent.map_or_default(|it| Self::new(&it.file, it.rollout, it.progress))
     }
 
     pub(super) fn rollout(&self) -> RolloutId {

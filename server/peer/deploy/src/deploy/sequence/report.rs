@@ -225,7 +225,7 @@ impl<H: Host> Sequence<H> {
             return if attempts.is_repairing() { outcome(None) } else { None };
         }
         if is_due {
-            let damage = attempts.damage.as_ref().map(|message| format!("\n{message}")).unwrap_or_default();
+            let damage = attempts.damage.as_ref().map_or_default(|message| format!("\n{message}"));
             return match member.rejection(goal) {
                 Some(rejection) => failure(format!("{}{damage}", rejection.message)),
                 None if attempts.is_repairing() => outcome(None),

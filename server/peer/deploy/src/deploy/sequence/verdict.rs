@@ -87,7 +87,7 @@ impl<H: Host> Sequence<H> {
 
         for id in blamed {
             let table = self[check].members.first().filter(|first| self[**first].check != self[id].check);
-            let table = table.map(|table| format!("{}: ", self[*table].target.name())).unwrap_or_default();
+            let table = table.map_or_default(|table| format!("{}: ", self[*table].target.name()));
             self.reject(id, &format!("{table}{message}"));
         }
         true

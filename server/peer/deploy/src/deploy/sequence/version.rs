@@ -208,8 +208,7 @@ impl<H: Host> Sequence<H> {
         let now_ms = self.now_ms();
         let retry = Retry { failures, ..Retry::default() }.next(message.clone(), backoff, now_ms, &mut self.rng);
         let delay = Duration::from_millis(retry.due_ms - now_ms);
-        let version =
-            self[id].seen.version.as_ref().map(|goal| format!(" v{}", goal.update.version)).unwrap_or_default();
+        let version = self[id].seen.version.as_ref().map_or_default(|goal| format!(" v{}", goal.update.version));
         // Further lines repeat a command's output, which is already in the log.
         let explained = self.explain(id, message);
         warn!("[Deploy] {}{version} failed: {}; retrying in {delay:.1?}", self[id].target.name(), headline(&explained));

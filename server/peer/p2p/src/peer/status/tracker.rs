@@ -140,7 +140,7 @@ impl Tracker {
             cluster: peer.cluster.clone(),
             incarnation: getrandom::u64()?,
             directories: Arc::new(directories),
-            zoning: peer.transfer.as_ref().map(|transfer| Arc::clone(transfer.depot.zoning())).unwrap_or_default(),
+            zoning: peer.transfer.as_ref().map_or_default(|transfer| Arc::clone(transfer.depot.zoning())),
             deployments: status.deployments.clone(),
             description,
             exports: policy.is_some() && status.exports.is_some(),
@@ -203,7 +203,7 @@ impl Tracker {
 
     /// Returns the machine's part in staged rollouts, beginning with [`ToServer::Join`] if it has deployments.
     pub(super) fn trial_reports(&self) -> Vec<ToServer> {
-        self.deployments.as_ref().map(ExportResults::trial_reports).unwrap_or_default()
+        self.deployments.as_ref().map_or_default(ExportResults::trial_reports)
     }
 
     pub(super) fn deployer(&self) -> Option<Arc<dyn Requests>> {

@@ -95,6 +95,7 @@ impl Database {
     }
 }
 
+#[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
 impl Backend for Rc<Lender> {
     fn roster<T>(&self, access: impl FnOnce(&mut Roster) -> T) -> T {
         access(&mut self.roster.borrow_mut())

@@ -128,6 +128,7 @@ impl Handle {
     }
 }
 
+#[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
 impl Host for Handle {
     type Unpacked = String;
 

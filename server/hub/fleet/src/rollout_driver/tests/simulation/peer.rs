@@ -294,14 +294,14 @@ impl Peer {
         self.set_outdated(false);
         let mut machine = self.machine.lock();
         let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
-        let mut defined = self.definition.as_ref().map(Definition::targets).unwrap_or_default();
+        let mut defined = self.definition.as_ref().map_or_default(Definition::targets);
         let has_releases = |target: &Target| machine.disk.has_releases(&target.deployment.path);
         let is_moved =
             |target: &Target| known.iter().chain(&machine.ended).any(|it| has_releases(it) && it.is_ended_by(target));
         defined.retain(|target| target.removal.is_none() || has_releases(target) || is_moved(target));
         let mut services = grouping::services(&[&known[..], &machine.ended].concat(), &defined);
         let service = services.pop().unwrap_or_default();
-        assert!(services.is_empty());
+        assert_eq!(services.len(), 0);
         machine.ended.retain(|ended| service.iter().all(|target| target.name() != ended.name()));
         machine.trace(|| format!("runs {:?}", self.definition));
         machine.interrupted_ms = machine.now_ms;

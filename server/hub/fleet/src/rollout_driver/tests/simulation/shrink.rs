@@ -35,7 +35,7 @@ fn catch<T>(run: impl FnOnce() -> T) -> Result<T, Failure> {
         panic::set_hook(Box::new(move |info| {
             CAUGHT.with_borrow_mut(|caught| match caught {
                 Some(failure) => {
-                    failure.place = info.location().map(ToString::to_string).unwrap_or_default();
+                    failure.place = info.location().map_or_default(ToString::to_string);
                     failure.message = info.to_string();
                 }
                 None => usual(info),
