@@ -16,8 +16,28 @@ const LOADER_SCRIPT: &str = "parts.js";
 pub fn bind(input: &Path, output: &Path) -> anyhow::Result<()> {
     let main_wasm = split_module(input, output).with_context(|| format!("failed to split {}", input.display()))?;
     bindings::generate(&main_wasm, output, false)?;
+
+    let name = main_wasm.file_stem().context("module path has no file name")?.display();
+    let script = output.join(format!("{name}.js"));
+    shorten_imports(&output.join(format!("{name}_bg.wasm")), &script)?;
     strip(&output.join(LOADER_SCRIPT))?;
-    strip(&output.join(main_wasm.with_extension("js").file_name().context("module path has no file name")?))
+    strip(&script)
+}
+
+/// Numbers the functions that `wasm` imports from `script`. Their generated names end in hashes, which do not compress.
+fn shorten_imports(wasm: &Path, script: &Path) -> anyhow::Result<()> {
+    let mut module = walrus::Module::from_file(wasm)?;
+    let mut text = fs::read_to_string(script)?;
+
+    let generated = module.imports.iter_mut().filter(|import| import.name.starts_with("__wbg_"));
+    for (number, import) in generated.enumerate() {
+        let short = format!("i{number}");
+        text = text.replace(&import.name, &short);
+        import.name = short;
+    }
+
+    module.emit_wasm_file(wasm)?;
+    Ok(fs::write(script, text)?)
 }
 
 /// Writes the lazily loaded modules to `output`. Returns the path of the main module, which keeps its file name and
