@@ -80,7 +80,7 @@ pub(crate) const URL_FLAG: &str = "url_flag";
         and `bridge` ignore it.\n\n\
         Examples:\n  \
         grapevine serve\n  \
-        grapevine push ./site --user alice --wait 2m\n  \
+        grapevine push ./site --user alice\n  \
         grapevine serve --config grapevine.toml --log-format json"
 )]
 pub struct Cli {
@@ -110,17 +110,21 @@ impl fmt::Debug for Cli {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Publish a file or directory under a name.
-    #[command(after_help = "Exit status:\n\n\
-        - 0: published or unchanged and, with `--wait`, every expected machine (or `--min`) is done\n\
-        - 1: a machine or a request failed, or a rollout was aborted\n\
-        - 2: invalid arguments or an unusable source; nothing was published\n\
-        - 3: the wait timed out and no machine has failed\n\
+    #[command(
+        after_help = "If machines deploy the name, waits for the outcome. Other uploads wait only with `--wait` or `--min`.\n\n\
+        Exit status:\n\n\
+        - 0: published or unchanged and, after a wait, every expected machine (or `--min`) is done\n\
+        - 1: a machine or a request failed, a rollout was aborted, or the name seems mistyped\n\
+        - 2: invalid arguments, an unusable source or refused content; nothing was published\n\
+        - 3: the rollout is paused, five minutes passed without progress, or `--wait` ran out\n\
         - 4: a newer version superseded the incomplete one\n\n\
         Examples:\n  \
         grapevine push app.conf --user alice\n  \
-        grapevine push ./nginx --name web/nginx --exclude '*.log' --wait 2m\n  \
+        grapevine push ./nginx --name web/nginx --exclude '*.log'\n  \
+        grapevine push ./nginx --name web/nginx --detach\n  \
         grapevine push ./nginx --name web/nginx --dry-run\n  \
-        grapevine push - --name reports/daily --wait --min 95% --json")]
+        grapevine push - --name reports/daily --wait --min 95% --json"
+    )]
     Push(Push),
     /// Download an artifact.
     #[command(after_help = "Examples:\n  grapevine pull web/nginx\n  grapevine pull web/nginx old --version 7")]
@@ -128,7 +132,7 @@ pub enum Command {
     /// List your artifacts with their latest versions.
     #[command(after_help = "Examples:\n  grapevine ls\n  grapevine ls web/ --json")]
     Ls(List),
-    /// List the versions of an artifact or a service.
+    /// List the versions and operations of an artifact or a service.
     #[command(after_help = "Shows their publishers, messages and outcomes.\n\n\
         Examples:\n  grapevine history web/nginx")]
     History(History),
@@ -144,15 +148,16 @@ pub enum Command {
     Rm(Remove),
     /// Show a service's health, or which machines have an artifact.
     #[command(after_help = "Exit status:\n\n\
-        - 0: at least one machine is expected, and all expected machines are done\n\
-        - 1: a delivery is incomplete or failed, a rollout was aborted, there are no files, or a request failed\n\
-        - 2: invalid arguments, or an unknown or ambiguous file\n\
+        - 0: at least one machine is expected, and all are done and healthy; with `--operation`, it succeeded\n\
+        - 1: a machine is unhealthy or not done, a rollout was aborted, there are no files, or a request failed\n\
+        - 2: invalid arguments, or an unknown or ambiguous file or operation\n\
         - 3: the wait timed out and no machine has failed\n\
-        - 4: a newer version superseded the incomplete one\n\n\
+        - 4: a newer version or operation superseded the incomplete one\n\n\
         Examples:\n  \
         grapevine status\n  \
         grapevine status --service shop\n  \
         grapevine status app.conf --wait 2m\n  \
+        grapevine status --operation op-mxkq3z7c --wait\n  \
         grapevine status alice/app.conf --version 8 --json --url https://files.example.com")]
     Status(Status),
     /// Show, set or clear the policy that stages an artifact's rollouts.
@@ -172,18 +177,18 @@ pub enum Command {
     Rollout(Rollout),
     /// Publish a version under another name, without an upload.
     #[command(after_help = "Obeys the target's policy. Exit statuses are those of `push`.\n\n\
-        Examples:\n  grapevine promote staging/app prod/app --wait 30m\n  \
+        Examples:\n  grapevine promote staging/app prod/app\n  \
         grapevine promote staging/app prod/app --version 7")]
     Promote(Promote),
     /// Publish the content of an earlier version as a new version.
     #[command(
-        after_help = "Repeating an unfinished rollback continues it. Under a policy, machines change within `max-parallel`, without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
-        Examples:\n  grapevine rollback web/nginx --wait 2m\n  grapevine rollback web/nginx --from 8 --now\n  grapevine rollback web/nginx --to 7"
+        after_help = "It is safe to repeat: that joins an open rollback, and changes nothing after a finished one. Under a policy, machines change within `max-parallel`, without stages, and the first soaks for up to 10 seconds. Exit statuses are those of `push`.\n\n\
+        Examples:\n  grapevine rollback web/nginx\n  grapevine rollback web/nginx --from op-mxkq3z7c --now\n  grapevine rollback web/nginx --to 7"
     )]
     Rollback(Rollback),
     /// Restart a service's machines, a few at a time.
     #[command(after_help = "The first failure blocks the other machines. Exit statuses are those of `push`.\n\n\
-        Examples:\n  grapevine restart shop --wait 10m")]
+        Examples:\n  grapevine restart shop")]
     Restart(Restart),
     /// List a server's machines, or hold, drain or forget one.
     #[command(after_help = "Examples:\n  \
@@ -350,6 +355,7 @@ impl Command {
             Self::Status(status) => status.validation_error(),
             Self::Push(flags) => flags.validation_error(),
             Self::Restart(flags) => flags.validation_error(),
+            Self::Machines(flags) => flags.validation_error(),
             Self::Promote(Promote { waiting, .. }) | Self::Rollback(Rollback { waiting, .. }) => {
                 waiting.validation_error()
             }
@@ -360,7 +366,6 @@ impl Command {
             | Self::Ls(_)
             | Self::Rm(_)
             | Self::History(_)
-            | Self::Machines(_)
             | Self::Watch(_)
             | Self::Trace(_)
             | Self::Diff(_)

@@ -73,6 +73,7 @@ mod names;
 pub mod once;
 mod operate;
 mod peer;
+mod publication;
 mod rollback;
 mod rollout;
 mod runtime;
@@ -80,6 +81,7 @@ mod serve;
 mod service;
 mod setup;
 mod shared_storage;
+mod status;
 
 /// Maximum number of files whose replicas the event bus tracks. At about 1 KiB per file, this uses up to 100 MiB.
 const MAX_OVERVIEW_FILES: u32 = 100_000;
@@ -213,7 +215,7 @@ pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> 
         Command::History(flags) => block_on(names::history(flags)),
         Command::Diff(flags) => block_on(names::diff(flags)),
         Command::Rm(flags) => block_on(names::remove(flags)),
-        Command::Status(flags) => block_on(client::run_status(flags)),
+        Command::Status(flags) => block_on(status::run(flags)),
         Command::Policy(flags) => block_on(rollout::policy(flags)),
         Command::Rollout(command) => block_on(rollout::control(command)),
         Command::Promote(flags) => block_on(names::promote(flags)),

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::publication::ListedFile;
 use grapevine_control::wire::release_status::ReleaseOut;
-use grapevine_control::wire::verdict::VerdictState;
+
 use shared::wire::fleet::RolloutCounts;
 use shared::wire::rest::FileOut;
 
@@ -33,14 +33,8 @@ impl Deployed {
         crate::facts::exceptions(files.filter_map(|id| self.0.get(id)))
     }
 
-    /// Returns whether a rollout has published a version since `delivery` was fetched.
-    pub(crate) fn has_newer(&self, delivery: &DeliveryOut) -> bool {
-        self.0.get(&delivery.id).is_some_and(|release| release.version > delivery.version)
-    }
-
-    /// Returns whether the file's service lacks another name, although its own delivery may be complete.
-    pub(crate) fn is_unstarted(&self, id: &str) -> bool {
-        self.0.get(id).is_some_and(|release| release.verdict.count(VerdictState::Unstarted) > 0)
+    pub(crate) fn get(&self, id: &str) -> Option<&ReleaseOut> {
+        self.0.get(id)
     }
 
     /// Adds the rollout and the drift.

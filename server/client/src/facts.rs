@@ -2,14 +2,14 @@
 
 use std::io::{self, Write};
 
-use grapevine_base::hint::Hint;
-use grapevine_control::wire::facts::{FleetFacts, Operation, OperationKind, OperationState};
+use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::service_status::{ServiceMachine, ServiceStatus};
-use grapevine_control::wire::wait::Waiter;
+
 use shared::format::{counted, natural, printable};
 
-use crate::report::{describe_halt, describe_wait};
+use crate::operations;
 use crate::terminal::align;
 
 /// The exceptions come first, and `--json` has all.
@@ -27,22 +27,15 @@ pub fn summary(name: &str, facts: &FleetFacts) -> Vec<String> {
     [health(name, facts), runs].into_iter().chain(operation(facts)).collect()
 }
 
-pub(crate) fn operation(facts: &FleetFacts) -> Option<String> {
-    let operation @ Operation { kind, state, subject, wait, halt, .. } = facts.operation.as_ref()?;
-    let name = subject.as_ref().and_then(|it| it.name.split_once('/'));
-    let is_order = matches!(kind, OperationKind::Restart | OperationKind::Drain);
-    let waiter = if is_order { Waiter::Order } else { Waiter::Release };
+fn operation(facts: &FleetFacts) -> Option<String> {
+    Some(operations::line(facts.operation.as_ref()?, facts.has_names()))
+}
 
-    let halt = halt.as_ref().zip(name).map(|(halt, (owner, name))| describe_halt(halt, owner, name));
-    let obstacle = halt.or_else(|| Some(describe_wait(wait.as_ref()?, waiter)));
-    let paused = if *state == OperationState::Paused { name } else { None };
-    let resume = paused.map(|(owner, name)| format!("; run {}", Hint::for_name("rollout resume", owner, name)));
-    Some(format!(
-        "{}: {}{}",
-        operation.title(facts.has_names()),
-        operation.progress(obstacle),
-        resume.unwrap_or_default()
-    ))
+/// Returns the health in one line, with the operation unless that is over.
+pub(crate) fn outline(name: &str, facts: &FleetFacts) -> String {
+    let is_current = facts.operation.as_ref().is_some_and(|it| it.state < OperationState::Finished);
+    let operation = if is_current { operation(facts).map(|line| format!("; {line}")) } else { None };
+    health(name, facts) + &operation.unwrap_or_default()
 }
 
 /// Prints a row for each machine.

@@ -4,7 +4,7 @@
 //! 2. A command's module makes its requests: [`publish`], [`status`], [`machines`], [`services`], [`trace`] or
 //!    [`watch`].
 //! 3. [`client`] sends each request, and repeats it as `retry` decides.
-//! 4. [`wait`] follows a rollout and then the delivery.
+//! 4. [`wait`] follows an operation, a delivery or the health of a service.
 //! 5. `report`, [`rollout`] and [`facts`] print the result through `terminal`, which escapes the server's text.
 
 mod address;
@@ -15,6 +15,7 @@ pub mod endpoint;
 pub mod error;
 pub mod facts;
 pub mod machines;
+pub mod operations;
 mod progress;
 pub mod publish;
 pub mod push_request;

@@ -7,7 +7,7 @@ use grapevine_base::hint::Hint;
 use grapevine_base::unicode::{fold, nfc};
 use grapevine_control::wire::deploy_report::Definition;
 use grapevine_control::wire::deploy_status::Disk;
-use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::machine::{MachineOut, OrderedMachine};
 use grapevine_control::wire::turn::{HoldIn, HoldOut};
 use jiff::Timestamp;
 use shared::format::{self, counted, printable};
@@ -121,6 +121,15 @@ pub fn print_removal(machine: &MachineOut, json: bool, out: &mut impl Write) -> 
 pub async fn set_hold(client: &Client, name: &str, hold: Option<HoldIn>) -> Result<MachineOut, ClientError> {
     let machines = client.roster().await?;
     client.set_hold(find(&machines, name).map_err(ClientError::Unresolved)?.id, hold.as_ref()).await
+}
+
+/// Drains or undrains the machine that `name` identifies.
+///
+/// # Errors
+/// Fails if `name` does not identify one machine, the machine cannot obey, or a request fails.
+pub async fn set_drain(client: &Client, name: &str, is_drained: bool) -> Result<OrderedMachine, ClientError> {
+    let machines = client.roster().await?;
+    client.set_drain(find(&machines, name).map_err(ClientError::Unresolved)?.id, is_drained).await
 }
 
 /// Prints the result of [`set_hold`].

@@ -16,6 +16,8 @@ pub struct PushRequest {
     pub allow_empty: bool,
     /// Whether a file may replace a directory, or a directory a file.
     pub allow_kind_change: bool,
+    /// Whether content that a rollback has withdrawn may return.
+    pub again: bool,
     /// Whether the name's policy is bypassed.
     pub is_immediate: bool,
     /// Whether every file is read, whatever the cache says.

@@ -122,7 +122,7 @@ fn detail(machine: &DeliveryMachine, delivery: &DeliveryOut) -> String {
 }
 
 pub(crate) fn describe_halt(halt: &Halt, owner: &str, name: &str) -> String {
-    halt.describe(Hint::rollback(owner, name, halt.version), Hint::client("machines hold").operand(&halt.machine))
+    halt.describe(Hint::rollback(owner, name, halt.change()), Hint::client("machines hold").operand(&halt.machine))
 }
 
 pub(crate) fn describe_wait(wait: &Wait, waiter: Waiter) -> String {

@@ -1,14 +1,13 @@
 //! The flags of `grapevine machines`.
 
-use std::time::Duration;
-
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use grapevine_base::flag_values::duration;
+
 use shared::wire::labels::Labels;
 
 use crate::args::ServerFlags;
-use crate::args::values::{DEFAULT_WAIT, message};
+use crate::args::names::OperationFlags;
+use crate::args::values::message;
 
 /// Arguments of `grapevine machines`. Flags other than the filter are global, so that they also work after a subcommand.
 #[derive(Debug, Clone, Args)]
@@ -45,10 +44,10 @@ pub enum MachineAction {
     #[command(after_help = "Examples:\n  grapevine machines unhold web-3")]
     Unhold(MachineName),
     /// Take a machine out of service for a reboot or repair. It counts against `max-parallel` until `undrain`.
-    #[command(after_help = "Examples:\n  grapevine machines drain web-3 --wait")]
+    #[command(after_help = "Examples:\n  grapevine machines drain web-3")]
     Drain(DrainFlags),
     /// Return a drained machine to service once it is healthy, or withdraw a drain that is waiting.
-    #[command(after_help = "Examples:\n  grapevine machines undrain web-3 --wait")]
+    #[command(after_help = "Examples:\n  grapevine machines undrain web-3")]
     Undrain(DrainFlags),
 }
 
@@ -56,10 +55,15 @@ pub enum MachineAction {
 pub struct DrainFlags {
     #[command(flatten)]
     pub machine: MachineName,
-    /// Wait until the machine has obeyed, for up to DURATION (5m if omitted). Exit statuses are those of `push`.
-    #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
-          env = "GRAPEVINE_WAIT")]
-    pub wait: Option<Duration>,
+    #[command(flatten)]
+    pub waiting: OperationFlags,
+}
+
+impl Machines {
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        let Some(MachineAction::Drain(flags) | MachineAction::Undrain(flags)) = &self.action else { return None };
+        flags.waiting.validation_error(None)
+    }
 }
 
 #[derive(Debug, Clone, Args)]

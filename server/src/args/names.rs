@@ -8,12 +8,14 @@ use grapevine_base::flag_values::{duration, path};
 use grapevine_base::names::Name;
 use grapevine_client::publish::pull::is_stdout;
 use grapevine_client::wait::quorum::Quorum;
+use grapevine_client::wait::verdict::Until;
+use grapevine_control::rollout::rollback::Goal;
 use shared::ids::Version;
 
 use crate::args::values::{DEFAULT_WAIT, message, version};
 use crate::args::{CONNECTION, ServerFlags};
 
-const WAITING: &str = "Waiting";
+pub(super) const WAITING: &str = "Waiting";
 
 /// Options shared by the commands that work with names.
 #[derive(Debug, Clone, Args)]
@@ -28,17 +30,41 @@ pub struct NameFlags {
     pub server: ServerFlags,
 }
 
-/// Options for waiting until a published version has reached the machines.
-#[derive(Debug, Clone, Args)]
-pub struct WaitFlags {
-    /// Wait until every expected machine is done, for up to DURATION (5m if omitted). Ends early once machines keep
-    /// failing and no other is in progress.
+/// Options for the wait of a command that begins an operation.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct OperationFlags {
+    /// Wait for up to DURATION (5m if omitted), also through a pause. Without this, the wait ends at a pause, or after five
+    /// minutes without progress.
     #[arg(long, value_name = "DURATION", value_parser = duration, num_args = 0..=1, default_missing_value = DEFAULT_WAIT,
         env = "GRAPEVINE_WAIT", help_heading = WAITING)]
     pub wait: Option<Duration>,
+
+    /// Print the operation's ID, and return at once. `status --operation ID --wait` follows it.
+    #[arg(long, env = "GRAPEVINE_DETACH", help_heading = WAITING)]
+    pub detach: bool,
+}
+
+impl OperationFlags {
+    pub(crate) fn until(self) -> Until {
+        self.wait.map_or(Until::Stall, Until::Time)
+    }
+
+    pub(crate) fn validation_error(self, min: Option<Quorum>) -> Option<String> {
+        let other = self.wait.map(|_| "--wait").or(min.map(|_| "--min")).filter(|_| self.detach)?;
+        Some(format!("--detach cannot be combined with {other}"))
+    }
+}
+
+/// Options for waiting until a published version has reached the machines.
+#[derive(Debug, Clone, Args)]
+pub struct WaitFlags {
+    #[command(flatten)]
+    pub operation: OperationFlags,
+
     /// Succeed as soon as this many of the expected machines are done, such as 95% or 3.
     #[arg(long, value_name = "SHARE", env = "GRAPEVINE_MIN", help_heading = WAITING)]
     pub min: Option<Quorum>,
+
     /// Do not wait for legacy machines, whose peers are too old to report.
     #[arg(long, env = "GRAPEVINE_ACCEPT_LEGACY", help_heading = WAITING)]
     pub accept_legacy: bool,
@@ -46,8 +72,15 @@ pub struct WaitFlags {
 
 impl WaitFlags {
     pub(crate) fn validation_error(&self) -> Option<String> {
-        (self.min.is_some() && self.wait.is_none()).then(|| "--min requires --wait".to_owned())
+        self.operation.validation_error(self.min)
     }
+}
+
+/// Parses the value of `rollback --from`.
+fn change(text: &str) -> Result<Goal, String> {
+    text.parse().map(Goal::FromOperation).or_else(|invalid| {
+        version(text).map(|version| Goal::From(version.0)).map_err(|_| format!("{invalid}, or a version"))
+    })
 }
 
 /// Arguments of `grapevine pull`.
@@ -100,7 +133,7 @@ pub struct Remove {
 /// Arguments of `grapevine history`.
 #[derive(Debug, Clone, Args)]
 pub struct History {
-    /// Artifact or service whose versions to list. Admins and viewers can give any `OWNER/NAME`.
+    /// Artifact or service whose versions and operations to list. Admins and viewers can give any `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_HISTORY_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -113,18 +146,18 @@ pub struct Rollback {
     /// Artifact to roll back or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
     pub name: Name,
-    /// Version whose content to publish. Defaults to the last good one: the newest that was deployed without failures
-    /// and differs from the latest.
+    /// Version whose content to publish, whatever speaks against it. Defaults to the previous one.
     #[arg(long, value_name = "N", value_parser = version, env = "GRAPEVINE_ROLLBACK_TO")]
     pub to: Option<Version>,
-    /// Version or candidate to leave. If it has been rolled back already, follow that rollback. If a push has replaced
-    /// it, refuse.
-    #[arg(long, value_name = "N", value_parser = version, conflicts_with = "to")]
-    pub from: Option<Version>,
+    /// ID of the operation to undo, or number of the version or candidate to leave. If it has been rolled back already, follow
+    /// that rollback. If a push has replaced it, refuse.
+    #[arg(long, value_name = "ID", value_parser = change, conflicts_with = "to")]
+    pub from: Option<Goal>,
+
     /// Change all machines at once, whatever `max-parallel` allows. Hurries an unfinished rollback.
     #[arg(long, env = "GRAPEVINE_ROLLBACK_NOW")]
     pub now: bool,
-    /// Do not ask before skipping a version, or restoring one that was rolled back.
+    /// If something speaks against the previous version, return to the last good one without asking.
     #[arg(short, long, env = "GRAPEVINE_ROLLBACK_YES")]
     pub yes: bool,
     #[command(flatten)]
@@ -165,6 +198,14 @@ pub struct Promote {
     /// Message for the history, of at most 1,000 bytes. Defaults to that of the version.
     #[arg(short, long, value_name = "TEXT", value_parser = message, allow_hyphen_values = true, env = "GRAPEVINE_MESSAGE")]
     pub message: Option<String>,
+
+    /// Publish the content although a rollback has withdrawn it from TARGET.
+    #[arg(long, env = "GRAPEVINE_AGAIN")]
+    pub again: bool,
+
+    /// Let an empty file replace a deployed one.
+    #[arg(long, env = "GRAPEVINE_ALLOW_EMPTY")]
+    pub allow_empty: bool,
     #[command(flatten)]
     pub waiting: WaitFlags,
     #[command(flatten)]

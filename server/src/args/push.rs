@@ -75,6 +75,10 @@ pub struct Push {
     /// Publish a file under the name of a directory, or a directory under the name of a file.
     #[arg(long, env = "GRAPEVINE_ALLOW_KIND_CHANGE", help_heading = SAFEGUARDS)]
     pub allow_kind_change: bool,
+    /// Publish the content although a rollback has withdrawn it.
+    #[arg(long, env = "GRAPEVINE_AGAIN", help_heading = SAFEGUARDS)]
+    pub again: bool,
+
     /// Publish to all machines at once, although the artifact has a policy. Ends an open rollout.
     #[arg(long, env = "GRAPEVINE_PUSH_NOW", help_heading = SAFEGUARDS)]
     pub now: bool,

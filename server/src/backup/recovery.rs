@@ -1,4 +1,4 @@
-//! The first start after a restore. A backup is older than the peers' state, so a server in a cluster refuses writes
+//! The first start after a restore. A backup is older than the peers' state, so the server refuses writes
 //! until it has their newer versions. Otherwise it would issue version numbers that peers already have.
 
 use std::path::{Path, PathBuf};
@@ -82,12 +82,10 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    /// Raises [`Condition::Restoring`] in a cluster, and recovers in the background. `POST /recover`
+    /// Raises [`Condition::Restoring`], and recovers in the background. `POST /recover`
     /// ends the wait by clearing the condition.
     pub(crate) fn start(self, tasks: &Tasks) {
-        if self.supervisor.cluster().role().is_some() {
-            self.hub.raise(Condition::Restoring, self.reporting().describe());
-        }
+        self.hub.raise(Condition::Restoring, self.reporting().describe());
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(async move {
             let unopened = loop {
                 match self.recover().await {
@@ -108,6 +106,7 @@ impl Recovery {
 
     /// Returns the confidential versions that no reader has opened.
     async fn recover(&self) -> Result<Vec<Arc<FileUpdate>>, StoreError> {
+        let started = Instant::now();
         let mut first_report = None;
         let mut first_search = None;
         let mut unopened = Vec::new();
@@ -117,6 +116,11 @@ impl Recovery {
             // `POST /recover` may have ended the wait during the sleep.
             if self.hub.is_active(Condition::Restoring) {
                 self.hub.begin(Condition::Restoring, reporting.describe());
+            }
+            // A server that has only ever had its local peers has nobody to wait for.
+            let is_alone = !reporting.has_any && reporting.expected == 0 && self.supervisor.cluster().role().is_none();
+            if is_alone && started.elapsed() >= scaled(RECONNECT_GRACE) {
+                self.hub.clear(Condition::Restoring);
             }
             if !reporting.has_any
                 || first_report.get_or_insert_with(Instant::now).elapsed() < scaled(RECONNECT_GRACE)

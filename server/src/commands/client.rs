@@ -5,67 +5,21 @@ use std::io::Write as _;
 use anyhow::Context as _;
 use grapevine_base::shutdown::{StopSignals, Tasks};
 use grapevine_client::error::ClientError;
-use grapevine_client::wait::Wait;
-use grapevine_client::wait::verdict::Terms;
+
 use grapevine_client::watch::Style;
-use grapevine_client::{facts, machines, trace, watch};
+use grapevine_client::{machines, trace, watch};
 use grapevine_control::wire::turn::HoldIn;
 use shared::format::printable;
 
 use crate::args::ServerFlags;
 use crate::args::machines::{MachineAction, MachineName, Machines};
 use crate::args::republish::Republish;
-use crate::args::status::Status;
+
 use crate::args::trace::Trace;
 use crate::args::watch::Watch;
-use crate::commands::connection::{classify_order, client, follow, remark};
+use crate::commands::connection::{classify_order, client};
 use crate::commands::{BadInput, operate};
 use crate::output::Output;
-
-pub(super) async fn run_status(flags: Status) -> anyhow::Result<()> {
-    let Status { file, service, min, wait: limit, version, accept_legacy, json, server } = flags;
-    let client = client(server)?;
-    let terms = Terms { limit, min, accept_legacy, ..Terms::default() };
-    let wait = Wait::start(&client, terms);
-    if let Some(name) = service {
-        return operate::status(&wait, terms, wait.service(&name).await.map_err(classify)?, json).await;
-    }
-
-    let mut out = Output::default();
-    let matches = match &file {
-        Some(file) => match wait.matches(file).await {
-            Err(ClientError::Unresolved(problem)) if version.is_none() => {
-                let service = wait.service_instead(file, problem).await.map_err(classify)?;
-                return operate::status(&wait, terms, service, json).await;
-            }
-            found => Some(found.map_err(classify)?),
-        },
-        None => None,
-    };
-
-    // Several files with one name are listed, unless the caller expects one JSON object or version.
-    let (verdict, printed) = if let (Some(file), Some(matches)) = (&file, &matches)
-        && (matches.len() == 1 || json || version.is_some())
-    {
-        let mut subject = wait.find(file, matches, version.map(|version| version.0)).await.map_err(classify)?;
-        follow(&wait, &mut subject).await?;
-        let printed = subject.print(json, &mut out).and_then(|()| out.flush());
-        if !json && let Some(facts) = wait.facts(&subject).await {
-            remark(facts::summary(&subject.delivery.filename, &facts));
-        }
-        (wait.verdict(&subject), printed)
-    } else {
-        let listing = wait.follow_all(matches.as_deref()).await?;
-        let printed = listing.print(json, &mut out).and_then(|()| out.flush());
-        if !json {
-            remark(listing.exceptions());
-        }
-        (wait.verdict_of_all(&listing), printed)
-    };
-    // A closed pipe normally means status 0, which must not hide the verdict.
-    verdict?;
-    Ok(printed?)
-}
 
 pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
     let client = client(flags.server)?;
@@ -131,7 +85,7 @@ pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
 }
 
 /// Marks an unknown or ambiguous name as a usage error.
-fn classify(error: ClientError) -> anyhow::Error {
+pub(super) fn classify(error: ClientError) -> anyhow::Error {
     match error {
         ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
         error => error.into(),

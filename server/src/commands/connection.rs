@@ -1,4 +1,4 @@
-//! What the client commands share: the connection to a server, and their handling of signals and bad input.
+//! What the client commands share: the connection to a server, the wait, and their handling of signals and bad input.
 
 use std::io::{self, Write as _};
 
@@ -8,9 +8,11 @@ use grapevine_base::names::Name;
 use grapevine_base::shutdown::StopSignals;
 use grapevine_client::client::Client;
 use grapevine_client::error::ClientError;
+use grapevine_client::operations;
 use grapevine_client::publish::Session;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
+use grapevine_client::wait::operation::Followed;
 use grapevine_client::wait::verdict::Verdict;
 use grapevine_client::wait::{Subject, Wait};
 
@@ -40,18 +42,41 @@ pub(super) async fn stop_signal() {
     }
 }
 
-/// Waits, and shows a rollout's progress on standard error. A signal during a rollout says that the rollout continues.
-pub(super) async fn follow(wait: &Wait, subject: &mut Subject) -> anyhow::Result<()> {
-    let is_staged = subject.delivery.stages.is_some();
-    let abort = Hint::for_name("rollout abort", &subject.delivery.owner_id, &subject.delivery.filename);
+/// Waits, and shows the progress on standard error. `sequel` says what continues after a signal, if anything does.
+pub(super) async fn follow(wait: &Wait, subject: &mut impl Subject, sequel: Option<String>) -> anyhow::Result<()> {
     tokio::select! {
         // The signal handlers must be installed before the first line is shown.
         biased;
-        () = stop_signal(), if is_staged => {
-            Err(anyhow!("the rollout continues, and {abort} ends it").context(Verdict::Interrupted))
-        }
-        followed = wait.follow(subject) => Ok(followed?),
+        () = stop_signal(), if sequel.is_some() => Err(anyhow!(sequel.unwrap_or_default()).context(Verdict::Interrupted)),
+        verdict = wait.follow(subject) => Ok(verdict??),
     }
+}
+
+/// Like [`follow`], for an operation. Says how to follow one that continues.
+pub(super) async fn follow_operation(wait: &Wait, followed: &mut Followed) -> anyhow::Result<()> {
+    let operation = &followed.out.operation;
+    let hint = operations::follow_hint(followed.id);
+    let sequel =
+        match operation.subject.as_ref().filter(|_| operation.is_open_rollout()).and_then(|it| it.name.split_once('/'))
+        {
+            Some((owner, name)) => rollout_continues(owner, name),
+            None => format!("the operation continues; follow it with {hint}"),
+        };
+
+    let verdict = follow(wait, followed, Some(sequel)).await;
+    if matches!(verdict_in(&verdict), Some(Verdict::TimedOut | Verdict::Paused | Verdict::Stalled)) {
+        remark([format!("the operation continues; follow it with {hint}")]);
+    }
+    verdict
+}
+
+pub(super) fn rollout_continues(owner: &str, name: &str) -> String {
+    format!("the rollout continues, and {} ends it", Hint::for_name("rollout abort", owner, name))
+}
+
+/// Returns `None` after a success, and after an error that says nothing about the subject of the wait.
+pub(super) fn verdict_in(result: &anyhow::Result<()>) -> Option<Verdict> {
+    result.as_ref().err()?.downcast_ref().copied()
 }
 
 /// Prints lines that add to a result. Scripts read standard output, so these go to standard error.

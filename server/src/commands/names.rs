@@ -4,29 +4,25 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
+use grapevine_client::operations;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::owner::Access;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::releases::print_diff;
 use grapevine_client::publish::{Session, print};
 use grapevine_client::push_request::PushRequest;
-use grapevine_client::wait::verdict::{Terms, Verdict};
-use grapevine_client::wait::{Subject, Wait};
-use grapevine_client::{facts, rollout, services};
-use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::deploy_status::VersionOut;
-use grapevine_control::wire::facts::FleetFacts;
-use grapevine_control::wire::publication::{PublishOut, PushReport};
-use grapevine_control::wire::releases::DryRunReport;
+use grapevine_control::wire::releases::{DryRunReport, PromoteIn};
 use grapevine_tree::pack::ScanOptions;
 use shared::format::printable;
 use shared::wire::labels::Labels;
 use tracing::warn;
 
-use crate::args::names::{Diff, History, List, Promote, Pull, Remove, WaitFlags};
+use crate::args::names::{Diff, History, List, Promote, Pull, Remove};
 use crate::args::push::Push;
 use crate::commands::bad_flag;
-use crate::commands::connection::{address, classify, follow, remark, session, stop_signal};
+use crate::commands::connection::{address, classify, remark, session, stop_signal};
+use crate::commands::publication::report_pushed;
 use crate::output::Output;
 
 pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
@@ -47,6 +43,7 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
             follow_links: flags.follow_links,
             keeps_git: flags.keep_git,
         },
+        again: flags.again,
         is_immediate: flags.now,
         is_rescan: flags.rescan,
         message: flags.message,
@@ -94,7 +91,7 @@ async fn dry_run(
 }
 
 pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
-    let Promote { source, target, version, message, waiting, common } = flags;
+    let Promote { source, target, version, message, again, allow_empty, waiting, common } = flags;
     let given = source.to_string();
     let (reader, source) = address(&common, source, Access::Existing).await?;
     // If the source names its owner, a target with the same beginning is that owner's too, even if it is new.
@@ -103,7 +100,9 @@ pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
         Some(bare) => (reader.clone(), bare),
         None => address(&common, target, Access::Publish).await?,
     };
-    let promoted = session.promote((&reader, &source), &target, version.map(|version| version.0), message).await;
+    let body =
+        PromoteIn { version: version.map(|version| version.0), message, again, allow_empty, ..PromoteIn::default() };
+    let promoted = session.promote((&reader, &source), &target, body).await;
     report_pushed(&session, promoted.map_err(classify)?, &waiting, common.json).await
 }
 
@@ -114,127 +113,6 @@ pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Resul
     let mut out = Output::default();
     let as_patch = !io::stdout().is_terminal();
     Ok(if common.json { print::json(&diff, &mut out) } else { print_diff(&name, &diff, as_patch, &mut out) }?)
-}
-
-/// Links to the dashboard, and reports a version or the rollout that has begun instead.
-async fn report_pushed(
-    session: &Session,
-    published: PublishOut,
-    waiting: &WaitFlags,
-    json: bool,
-) -> anyhow::Result<()> {
-    if !json && let Some(page) = session.page(&published.file).await {
-        // Standard error may be closed.
-        drop(writeln!(io::stderr(), "dashboard: {page}"));
-        if let Ok(Some(release)) = session.release(&published.file).await {
-            services::warn_of_groups(&release.groups);
-        }
-    }
-    if let Some(stages) = &published.stages {
-        if let Some(note) = rollout::unstaged(stages) {
-            warn!("{note}");
-        }
-        if stages.is_open() && waiting.wait.is_none() && !json {
-            let status =
-                Hint::for_name("status", &published.file.owner_id, &published.file.filename).options("--wait 1h");
-            drop(writeln!(io::stderr(), "started a staged rollout; follow it with {status}"));
-        }
-    }
-    report(session, published, None, waiting, json).await
-}
-
-/// Prints a publication, after waiting for its machines if requested.
-pub(super) async fn report(
-    session: &Session,
-    mut published: PublishOut,
-    restored: Option<u64>,
-    &WaitFlags { wait: limit, min, accept_legacy }: &WaitFlags,
-    json: bool,
-) -> anyhow::Result<()> {
-    let wait = Wait::start(&session.client, Terms { limit, min, accept_legacy, has_published: true });
-    let mut subject = Subject::published(&published.file, published.stages.clone());
-    let mut verdict = if limit.is_some() {
-        if published.stages.is_none() {
-            // Standard error may be closed.
-            drop(print::publication(&published, restored, &mut io::stderr()));
-        }
-        subject = wait.published(&published).await?;
-        follow(&wait, &mut subject).await.and_then(|()| Ok(wait.verdict(&subject)?))
-    } else {
-        Ok(())
-    };
-    // A retry may find its rollout aborted, even without a wait.
-    if limit.is_none() && wait.verdict(&subject) == Err(Verdict::Aborted) {
-        verdict = Err(Verdict::Aborted.into());
-    }
-    let is_delivery = !subject.is_stale && subject.unpromoted().is_none();
-    if is_delivery {
-        warn_if_failed_everywhere(session, &subject.delivery).await;
-        published.file.version = subject.delivery.version;
-        published.file.rollout = Some(subject.delivery.counts);
-        published.file.peers_reached = Some(subject.delivery.counts.reached);
-        published.file.peers_holding = Some(subject.delivery.counts.holding);
-    }
-    let mut companions = Vec::new();
-    if is_delivery && verdict.is_ok() {
-        verdict = follow_companions(&wait, &mut published.with, &mut companions).await;
-    }
-    let facts = if limit.is_some() && !json { wait.facts(&subject).await } else { None };
-    let health = facts.filter(FleetFacts::has_trouble).map(|it| facts::health(&published.file.filename, &it));
-
-    let mut out = Output::default();
-    let printed = if json {
-        // A script needs the version that was published, even if the wait has failed.
-        published.stages = subject.delivery.stages.take();
-        print::json(&PushReport { published, wait: (!subject.is_stale).then_some(subject.delivery) }, &mut out)
-    } else if is_delivery {
-        [subject.delivery].iter().chain(&companions).try_for_each(|delivery| print::delivery(delivery, &mut out))
-    } else if subject.unpromoted().is_some() {
-        subject.print(false, &mut out)
-    } else if limit.is_none() {
-        print::publication(&published, restored, &mut out)
-    } else {
-        Ok(())
-    };
-    let printed = printed.and_then(|()| out.flush());
-    remark(health);
-    // A closed pipe normally means status 0, which must not hide the verdict.
-    verdict?;
-    Ok(printed?)
-}
-
-/// Waits for the other members of a set, which further machines may deploy, and collects their `deliveries`.
-async fn follow_companions(
-    wait: &Wait,
-    others: &mut [PublishOut],
-    deliveries: &mut Vec<DeliveryOut>,
-) -> anyhow::Result<()> {
-    for other in others {
-        let subject = wait.follow_companion(other).await?;
-
-        other.stages.clone_from(&subject.delivery.stages);
-        other.file.rollout = Some(subject.delivery.counts);
-        deliveries.push(subject.delivery.clone());
-        wait.verdict(&subject)?;
-    }
-    Ok(())
-}
-
-async fn warn_if_failed_everywhere(session: &Session, delivery: &DeliveryOut) {
-    let DeliveryOut { id, filename, owner_id, version, counts, superseded, .. } = delivery;
-    if counts.failed == 0 || counts.done > 0 || *version == 1 || *superseded {
-        return;
-    }
-    let rollback = Hint::rollback(owner_id, filename, *version);
-    let prevention = match session.client.once().policy(id).await {
-        // Machines that are still pending wait for turns, so the name's service has a policy.
-        Ok(None) if counts.pending == 0 => {
-            let policy = Hint::for_name("policy", owner_id, filename).options("--stages 1");
-            format!(". With {policy}, a push whose deployment fails is not published")
-        }
-        Ok(_) | Err(_) => String::new(),
-    };
-    warn!("v{version} is still the latest version, so new machines will get it: run {rollback}{prevention}");
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
@@ -296,7 +174,7 @@ pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()
 
 pub(super) async fn history(History { name, common }: History) -> anyhow::Result<()> {
     let session = session(&common)?;
-    let histories = histories(&session, name).await.map_err(classify)?;
+    let histories = histories(&session, name.clone()).await.map_err(classify)?;
     let mut out = Output::default();
     if common.json {
         let mut versions: Vec<_> = histories.iter().flat_map(|(_, versions)| versions).collect();
@@ -317,6 +195,17 @@ pub(super) async fn history(History { name, common }: History) -> anyhow::Result
             writeln!(out, "{}{}:", if index > 0 { "\n" } else { "" }, printable(name.as_str()))?;
         }
         print::versions(versions, &mut out)?;
+    }
+
+    let operations = match histories.as_slice() {
+        [(_, versions)] if let Some(VersionOut { file, .. }) = versions.first() => {
+            session.client.operations("artifact", &format!("{}/{}", file.owner_id, file.filename)).await?
+        }
+        _ => session.client.operations("service", name.as_str()).await?,
+    };
+    if !operations.is_empty() {
+        writeln!(out)?;
+        operations::print_table(&operations, histories.len() > 1, &mut out)?;
     }
     Ok(())
 }

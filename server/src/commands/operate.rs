@@ -1,83 +1,108 @@
-//! `grapevine status --service`, `restart`, `machines drain` and `machines undrain`.
+//! `grapevine restart`, `machines drain` and `machines undrain`.
 
-use std::io::{self, Write as _};
+use std::io::{self, Write};
 
+use anyhow::Context as _;
 use grapevine_base::hint::Hint;
 use grapevine_client::client::Client;
 use grapevine_client::publish::print;
 use grapevine_client::wait::Wait;
-use grapevine_client::wait::verdict::{Terms, Verdict};
-use grapevine_client::{facts, services};
+use grapevine_client::wait::verdict::{Terms, Until, Verdict};
+use grapevine_client::{facts, machines, operations, services};
+use grapevine_control::wire::machine::OrderedMachine;
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::service_status::ServiceStatus;
+use serde::Serialize;
 use shared::format::printable;
 
 use crate::args::machines::DrainFlags;
 use crate::args::restart::Restart;
-use crate::commands::connection::{classify_order, client, remark};
+use crate::commands::connection::{classify_order, client, follow_operation, remark, verdict_in};
+use crate::commands::status::conclude;
 use crate::output::Output;
 
-pub(super) async fn status(wait: &Wait, terms: Terms, service: ServiceStatus, json: bool) -> anyhow::Result<()> {
-    services::warn_of_groups(&service.groups);
-    let service = wait.follow_service(service).await?;
-    let printed = print_service(&service, &facts::summary(&service.name, &service.facts).join("\n"), true, json);
-    // A closed pipe normally means status 0, which must not hide the verdict.
-    terms.verdict_of_service(&service)?;
-    Ok(printed?)
-}
+const UNRECORDED: &str = "the server has accepted the order, but is too old to report its outcome; upgrade the server";
 
 pub(super) async fn restart(flags: Restart) -> anyhow::Result<()> {
-    let Restart { service: name, now, wait: limit, min, json, server } = flags;
+    let Restart { service: name, now, waiting, min, json, server } = flags;
     let client = client(server)?;
-    let terms = Terms { limit, min, ..Terms::default() };
-    let wait = Wait::start(&client, terms);
-    wait.service(&name).await.map_err(classify_order)?;
+    let terms = Terms { until: waiting.until(), min, ..Terms::default() };
+
+    // Only a time limit lets the command wait for a server that is down before the order.
+    let lookup = Wait::start(&client, Terms { until: waiting.wait.map_or(Until::Now, Until::Time), ..terms });
+    lookup.service(&name).await.map_err(classify_order)?;
 
     let ordered = client.restart(&name, now).await;
     let service = ordered.map_err(|error| classify_order(error).context(format!("failed to restart {name:?}")))?;
     services::warn_of_groups(&service.groups);
-
-    if limit.is_none() {
-        let status = Hint::client("status --service").operand(&name).options("--wait");
-        let pace = if now { "at once" } else { "in turns" };
-        let line = printable(&format!("{name}: restarting {pace}; follow it with {status}"));
-        return Ok(print_service(&service, &line, false, json)?);
+    let id = service.operation.context(UNRECORDED)?;
+    if waiting.detach {
+        return detach(id, &service, json);
     }
 
-    let service = wait.follow_restart(service).await?;
-    let verdict = terms.verdict_of_restart(&service);
-    let printed = print_service(&service, &services::restart_progress(&service), verdict.is_err(), json);
-    verdict?;
-    Ok(printed?)
+    let wait = Wait::start(&client, terms);
+    let mut followed = wait.operation(id).await?;
+    let verdict = follow_operation(&wait, &mut followed).await;
+
+    let has_table = verdict.is_err();
+    let current = if has_table || json { client.service(&name).await.unwrap_or(service) } else { service };
+    let service = ServiceStatus { operation: Some(id), ..current };
+    conclude(verdict, |out| {
+        print_service(&service, &operations::progress(&followed.out.operation), has_table, json, out)
+    })
 }
 
 pub(super) async fn drain(client: &Client, flags: DrainFlags, is_drained: bool, json: bool) -> anyhow::Result<()> {
-    let name = &flags.machine.name;
+    let DrainFlags { machine, waiting } = flags;
     let verb = if is_drained { "drain" } else { "undrain" };
-    let wait = Wait::start(client, Terms { limit: flags.wait, ..Terms::default() });
-    let ordered = wait.drain(name, is_drained).await;
-    let (machine, verdict) =
-        ordered.map_err(|error| classify_order(error).context(format!("failed to {verb} {name:?}")))?;
+    let ordered =
+        machines::set_drain(&client.retrying_for(waiting.wait.unwrap_or_default()), &machine.name, is_drained).await;
+    let ordered =
+        ordered.map_err(|error| classify_order(error).context(format!("failed to {verb} {:?}", machine.name)))?;
+    let id = ordered.operation.context(UNRECORDED)?;
+    if waiting.detach {
+        return detach(id, &ordered, json);
+    }
 
-    if is_drained && verdict == Err(Verdict::TimedOut) {
+    let wait = Wait::start(client, Terms { until: waiting.until(), ..Terms::default() });
+    let mut followed = wait.operation(id).await?;
+    let verdict = follow_operation(&wait, &mut followed).await;
+
+    let OrderedMachine { machine, operation } = ordered;
+    if is_drained && matches!(verdict_in(&verdict), Some(Verdict::TimedOut | Verdict::Stalled)) {
         let undrain = Hint::client("machines undrain").operand(&machine.name);
         remark([printable(&format!(
             "{} still drains as soon as it can; to withdraw that, run {undrain}",
             machine.name
         ))]);
     }
-
-    let mut out = Output::default();
-    let printed =
-        if json { print::json(&machine, &mut out) } else { writeln!(out, "{}", services::drain_progress(&machine)) };
-    verdict?;
-    Ok(printed?)
+    if json {
+        let machine = client.machine(machine.id).await.unwrap_or(machine);
+        return conclude(verdict, |out| print::json(&OrderedMachine { machine, operation }, out));
+    }
+    conclude(verdict, |out| writeln!(out, "{}", operations::progress(&followed.out.operation)))
 }
 
-fn print_service(service: &ServiceStatus, line: &str, has_table: bool, json: bool) -> io::Result<()> {
+/// Prints the ID alone, for a shell variable, or else the `response`, which has it.
+pub(super) fn detach(id: OperationId, response: &impl Serialize, json: bool) -> anyhow::Result<()> {
     let mut out = Output::default();
     if json {
-        return print::json(service, &mut out);
+        return Ok(print::json(response, &mut out)?);
+    }
+    remark([format!("follow it with {}", operations::follow_hint(id))]);
+    Ok(writeln!(out, "{id}")?)
+}
+
+pub(super) fn print_service(
+    service: &ServiceStatus,
+    line: &str,
+    has_table: bool,
+    json: bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    if json {
+        return print::json(service, out);
     }
     writeln!(out, "{line}")?;
-    if has_table { facts::print_machines(service, &mut out) } else { Ok(()) }
+    if has_table { facts::print_machines(service, out) } else { Ok(()) }
 }

@@ -108,6 +108,7 @@ pub(super) async fn run(
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
+    supervisor.fleet().decide_operations_in(store.clone());
     // Again, for what a first start has created.
     close_to_others(&flags.data_dir);
     catch_up(&flags, is_restored, &store, &supervisor, &hub, &tasks).await;

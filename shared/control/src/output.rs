@@ -6,7 +6,8 @@
 
 use crate::wire::delivery::DeliveryOut;
 use crate::wire::deploy_status::VersionOut;
-use crate::wire::facts::{ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, OperationKind, Purpose};
+use crate::wire::facts::{ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Purpose};
+use crate::wire::operation::{Operation, OperationOut};
 use crate::wire::release_status::ReleaseOut;
 use crate::wire::rollout::StagesOut;
 use crate::wire::service_status::ServiceStatus;
@@ -163,10 +164,23 @@ impl Quoting for FleetFacts {
         let failing = self.exceptions.iter_mut().filter(|it| has_failed_check(it.health));
         quotes.add(failing.flat_map(|machine| &mut machine.reason), health_without_output);
 
-        if let Some(operation) = &mut self.operation {
-            let is_order = matches!(operation.kind, OperationKind::Restart | OperationKind::Drain);
-            quotes.add(&mut operation.reason, if is_order { headline_without_output } else { message_without_output });
-        }
+        self.operation.collect(quotes);
+    }
+}
+
+impl Quoting for Operation {
+    fn collect<'a>(&'a mut self, quotes: &mut Quotes<'a>) {
+        let is_headline = !self.kind.is_release() && !self.failed.is_empty();
+        quotes.add(&mut self.reason, if is_headline { headline_without_output } else { message_without_output });
+    }
+}
+
+impl Quoting for OperationOut {
+    fn collect<'a>(&'a mut self, quotes: &mut Quotes<'a>) {
+        self.operation.collect(quotes);
+        self.changing.iter_mut().for_each(|machine| machine.activity.collect(quotes));
+        self.stages.collect(quotes);
+        self.facts.collect(quotes);
     }
 }
 

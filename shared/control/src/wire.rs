@@ -13,6 +13,7 @@ pub mod known;
 pub mod machine;
 mod mark;
 pub mod notification;
+pub mod operation;
 pub mod order;
 pub mod policy;
 pub mod prefetch;

@@ -138,6 +138,13 @@ impl RolloutCounts {
     pub fn is_alarm(&self) -> bool {
         self.failed > 0 || self.offline > 0 || self.legacy > 0
     }
+
+    /// Stops expecting the `legacy` machines.
+    #[must_use]
+    pub fn without_legacy(self) -> Self {
+        let expected = self.expected.saturating_sub(self.legacy);
+        Self { expected, legacy: 0, skipped: self.skipped.saturating_add(self.legacy), ..self }
+    }
 }
 
 impl fmt::Display for MachineState {

@@ -130,6 +130,7 @@ impl Client {
         let query = match goal {
             Goal::Latest => String::new(),
             Goal::From(version) => format!("?from={version}"),
+            Goal::FromOperation(id) => format!("?from={id}"),
             Goal::To(version) => format!("?to={version}"),
         };
         self.fetch(Method::GET, &format!("/files/{}/rollback{query}", percent_encode(id)), STALL_TIMEOUT).await?.json()
@@ -196,7 +197,8 @@ impl Client {
         lanes: Vec<Body>,
         size_bytes: Option<u64>,
     ) -> Result<T, ClientError> {
-        let path = format!("/names/{}?allow_empty=true", encode(name));
+        let kind_change = parameter("allow_kind_change", push.allow_kind_change.then_some(true));
+        let path = format!("/names/{}?allow_empty=true{kind_change}", encode(name));
         let request = match purpose {
             Purpose::Publish(id) => self.push_request(Method::PUT, &path, push).header(IDEMPOTENCY_KEY, id),
             Purpose::Set => self.push_request(Method::PUT, &format!("{path}&for_set=true"), push),
@@ -258,7 +260,8 @@ impl Client {
         let now = parameter("now", push.is_immediate.then_some(true));
         let message = parameter("message", push.message.as_ref());
         let readers = parameter("readers", push.readers.as_ref());
-        let request = self.request(method, &format!("{path}{now}{message}{readers}"));
+        let again = parameter("again", push.again.then_some(true));
+        let request = self.request(method, &format!("{path}{now}{again}{message}{readers}"));
         match push.if_version {
             None => request,
             Some(0) => request.header(IF_NONE_MATCH, "*"),

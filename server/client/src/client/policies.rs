@@ -1,13 +1,11 @@
 //! Typed requests for policies and staged rollouts.
 
-use std::time::Duration;
-
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesOut;
-use reqwest::header::{ETAG, HeaderValue, IF_NONE_MATCH};
+
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use shared::ids::UserId;
@@ -18,14 +16,6 @@ use crate::client::names::encode;
 use crate::client::routes::percent_encode;
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
-
-/// The result of [`Client::poll_stages`].
-pub(crate) enum Polled {
-    Unchanged,
-    /// The rollout and its `ETag`.
-    Changed(Box<StagesOut>, Option<HeaderValue>),
-    Missing,
-}
 
 impl Client {
     pub async fn policy(&self, id: &str) -> Result<Option<Policy>, ClientError> {
@@ -51,28 +41,6 @@ impl Client {
 
     pub(crate) async fn stages(&self, id: &str) -> Result<Option<StagesOut>, ClientError> {
         self.optional(&path(id, "stages")).await
-    }
-
-    /// Waits up to `wait` for a file's rollout to differ from the one tagged `known`. Without a tag, returns at once.
-    pub(crate) async fn poll_stages(
-        &self,
-        id: &str,
-        known: Option<&HeaderValue>,
-        wait: Duration,
-    ) -> Result<Polled, ClientError> {
-        let request = || match known {
-            Some(known) => {
-                let rest = format!("stages?wait={}", self.poll_time(wait));
-                self.request(Method::GET, &path(id, &rest)).header(IF_NONE_MATCH, known)
-            }
-            None => self.request(Method::GET, &path(id, "stages")),
-        };
-        match self.send(request, REQUEST_TIMEOUT + wait).await {
-            Ok(response) => Ok(Polled::Changed(response.json()?, response.headers.get(ETAG).cloned())),
-            Err(ClientError::Rejected { status: StatusCode::NOT_MODIFIED, .. }) => Ok(Polled::Unchanged),
-            Err(ClientError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(Polled::Missing),
-            Err(error) => Err(error),
-        }
     }
 
     /// Returns the deployed names.

@@ -102,6 +102,10 @@ impl Client {
         self.list("/rollouts", &parameter("name", name)).try_collect().await
     }
 
+    pub(crate) async fn incomplete_deliveries(&self) -> Result<Vec<DeliveryOut>, ClientError> {
+        self.list("/rollouts", "&complete=false").try_collect().await
+    }
+
     /// Returns the status of a file version on every machine, in a single request.
     ///
     /// # Errors

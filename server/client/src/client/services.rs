@@ -1,22 +1,25 @@
-//! Typed requests for services and drains.
+//! Typed requests for services, drains and operations.
+
+use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
-use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::machine::{MachineOut, OrderedMachine};
+use grapevine_control::wire::operation::{Operation, OperationId, OperationOut};
 use grapevine_control::wire::service_status::ServiceStatus;
 use reqwest::Method;
 use shared::ids::PeerId;
 
 use crate::client::names::STALL_TIMEOUT;
-use crate::client::routes::percent_encode;
+use crate::client::routes::{parameter, percent_encode};
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
 
 impl Client {
-    pub(crate) async fn services(&self) -> Result<Vec<ServiceStatus>, ClientError> {
+    pub async fn services(&self) -> Result<Vec<ServiceStatus>, ClientError> {
         self.list("/services", "").try_collect().await
     }
 
-    pub(crate) async fn service(&self, name: &str) -> Result<ServiceStatus, ClientError> {
+    pub async fn service(&self, name: &str) -> Result<ServiceStatus, ClientError> {
         let path = format!("/services/{}", percent_encode(name));
         self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json()
     }
@@ -27,11 +30,30 @@ impl Client {
         self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn roster_entry(&self, id: PeerId) -> Result<MachineOut, ClientError> {
+    /// Returns the operations that concern a `service` or an `artifact`, as `filter` says, newest first.
+    pub async fn operations(&self, filter: &str, name: &str) -> Result<Vec<Operation>, ClientError> {
+        self.list("/operations", &parameter(filter, Some(name))).try_collect().await
+    }
+
+    /// Waits up to `wait` for the operation's outcome, unless the client's wait ends earlier.
+    pub(crate) async fn operation(&self, id: OperationId, wait: Option<Duration>) -> Result<OperationOut, ClientError> {
+        let request = || {
+            let query = wait.map_or_default(|wait| format!("?wait={}", self.poll_time(wait)));
+            self.request(Method::GET, &format!("/operations/{id}{query}"))
+        };
+        match self.send(request, REQUEST_TIMEOUT + wait.unwrap_or_default()).await {
+            Err(error) if error.is_not_found() => {
+                Err(ClientError::Unresolved(format!("no visible operation has the ID {id}")))
+            }
+            response => response?.json(),
+        }
+    }
+
+    pub async fn machine(&self, id: PeerId) -> Result<MachineOut, ClientError> {
         self.fetch(Method::GET, &format!("/machines/{id}"), REQUEST_TIMEOUT).await?.json()
     }
 
-    pub(crate) async fn set_drain(&self, id: PeerId, is_drained: bool) -> Result<MachineOut, ClientError> {
+    pub(crate) async fn set_drain(&self, id: PeerId, is_drained: bool) -> Result<OrderedMachine, ClientError> {
         let method = if is_drained { Method::PUT } else { Method::DELETE };
         self.fetch(method, &format!("/machines/{id}/drain"), REQUEST_TIMEOUT).await?.json()
     }

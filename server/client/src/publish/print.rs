@@ -97,8 +97,8 @@ pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()>
             ["-".to_owned(), time, bytes(rollout.size_bytes), content, String::new(), outcome, publisher, message]
         }));
         let [version, time, size, content] = history_row(file);
-        let Outcome { live, failed, offline } = outcome.unwrap_or_default();
-        let counts = [(live, "went live"), (failed, "failed"), (offline, "offline")];
+        let Outcome { live, unhealthy, failed, offline } = outcome.unwrap_or_default();
+        let counts = [(live, "went live"), (unhealthy, "unhealthy later"), (failed, "failed"), (offline, "offline")];
         let counts = counts.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"));
         let running = if is_deployed { running.to_string() } else { String::new() };
         let [publisher, message] = describe(note, note.subject());
@@ -113,11 +113,15 @@ pub fn versions(versions: &[VersionOut], out: &mut impl Write) -> io::Result<()>
     table(headings, rows.into_iter(), out)
 }
 
-fn describe(note: &Note, mut subject: String) -> [String; 2] {
-    if let Some((end, _)) = subject.char_indices().nth(MAX_SUBJECT_CHARS) {
-        subject.replace_range(end.., "…");
+fn describe(note: &Note, subject: String) -> [String; 2] {
+    [printable(note.publisher.as_deref().unwrap_or_default()), shorten(subject)]
+}
+
+pub(crate) fn shorten(mut line: String) -> String {
+    if let Some((end, _)) = line.char_indices().nth(MAX_SUBJECT_CHARS) {
+        line.replace_range(end.., "…");
     }
-    [printable(note.publisher.as_deref().unwrap_or_default()), subject]
+    line
 }
 
 /// Like [`own_names`], for the files of several owners.
@@ -164,6 +168,6 @@ fn time(file: &FileOut) -> String {
     whole_seconds(&file.updated_at)
 }
 
-fn whole_seconds(time: &str) -> String {
+pub(crate) fn whole_seconds(time: &str) -> String {
     time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }

@@ -110,7 +110,13 @@ impl Session {
         first: PushRequest,
         others: Vec<(Self, PushRequest)>,
     ) -> Result<PublishOut, PublishError> {
-        let mut set = SetIn { members: Vec::new(), message: first.message.clone(), now: first.is_immediate };
+        let mut set = SetIn {
+            members: Vec::new(),
+            message: first.message.clone(),
+            now: first.is_immediate,
+            again: first.again,
+            allow_kind_change: first.allow_kind_change,
+        };
         let mut scanned: Vec<(Self, Prepared)> = Vec::new();
         for (session, request) in [(self.clone(), first)].into_iter().chain(others) {
             let prepared = session.prepare(request).await?;

@@ -1,20 +1,22 @@
 //! `history`, `diff`, `promote` and `ls --all`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Write};
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::{Name, QualifiedName};
-use grapevine_base::unicode::nfc;
+use grapevine_base::unicode::{fold, nfc};
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::{DiffOut, PromoteIn};
 use shared::format::printable;
+use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::rest::FileOut;
 use tracing::warn;
 
+use crate::client::routes::RolloutQuery;
 use crate::deployed::Deployed;
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
@@ -89,11 +91,23 @@ impl Session {
         }
     }
 
-    /// Returns the URL of the dashboard's page for `file`, if a machine deploys it. A failed request only costs the link.
-    pub async fn page(&self, file: &FileOut) -> Option<String> {
-        let name = format!("{}/{}", file.owner_id, file.filename);
-        let is_deployed = self.client.once().is_deployed(&name.parse().ok()?).await.ok()?;
-        is_deployed.then(|| self.client.dashboard() + &page_of(&name))
+    /// Returns the URL of the dashboard's page for a deployed `file`.
+    pub fn page(&self, file: &FileOut) -> String {
+        self.client.dashboard() + &page_of(&format!("{}/{}", file.owner_id, file.filename))
+    }
+
+    /// Returns the deployed name that is closest to that of a directory which no machine deploys or exports, if the fleet has
+    /// deployments. A failed request only costs that check.
+    pub async fn name_probably_meant(&self, file: &FileOut) -> Option<QualifiedName> {
+        let client = self.client.once();
+        (file.content_type == MEDIA_TYPE).then_some(())?;
+        let delivery = client.delivery(&file.id, RolloutQuery::default()).await.ok()?;
+        (delivery.only_stored || delivery.expected == 0).then_some(())?;
+
+        let machines = client.roster().await.ok()?;
+        let names: BTreeSet<_> = machines.iter().flat_map(|it| &it.deployments).map(|it| it.name.as_str()).collect();
+        let own = fold(&format!("{}/{}", file.owner_id, file.filename));
+        names.into_iter().min_by_key(|name| strsim::damerau_levenshtein(&own, &fold(name)))?.parse().ok()
     }
 
     /// Publishes a version of `source` under `target`, whose owner this session acts for. `reader` acts for the owner of
@@ -102,17 +116,16 @@ impl Session {
         &self,
         (reader, source): (&Self, &Name),
         target: &Name,
-        version: Option<u64>,
-        message: Option<String>,
+        body: PromoteIn,
     ) -> Result<PublishOut, PublishError> {
         let mut file = reader.latest(source).await?;
-        if let Some(version) = version {
+        if let Some(version) = body.version {
             file = reader.version(source, &file, version).await?;
         }
         if self.client.named(target).await?.is_none() {
             self.refuse_second_name(target).await?;
         }
-        match self.client.promote(&file.id, &PromoteIn { target: target.to_string(), version, message }).await {
+        match self.client.promote(&file.id, &PromoteIn { target: target.to_string(), ..body }).await {
             Err(error) if error.is_not_found() => {
                 let remedy = format!("{} must share it with the owner of {target}", file.owner_id);
                 Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")))

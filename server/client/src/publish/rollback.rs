@@ -3,8 +3,9 @@
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::rollout::rollback::Goal;
+use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::publication::PublishOut;
-use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
+use grapevine_control::wire::rollback::{Further, RollbackAction, RollbackMember, RollbackPlan};
 use reqwest::StatusCode;
 use shared::format::{listed, printable};
 use shared::wire::rest::FileOut;
@@ -29,62 +30,101 @@ impl Planned {
         Hint::for_name("rollback", &self.latest.owner_id, &self.latest.filename)
     }
 
-    /// Says what the command does. A discard and a join also say what stays, and how to leave that.
+    /// Returns whether an earlier rollback or discard has left nothing to do.
+    pub fn is_finished(&self) -> bool {
+        self.plan.action == RollbackAction::Join && self.plan.finished
+    }
+
+    /// Says what the command does. A discard and a finished rollback also say how to go further back.
     pub fn describe(&self) -> String {
-        let RollbackPlan { action, latest, from, to, can_go_further, with, services, .. } = &self.plan;
+        let RollbackPlan { action, latest, from, to, finished, with, services, .. } = &self.plan;
         let name = &self.name;
-        let further = if *can_go_further && from > latest {
-            format!("; to leave v{latest} too, run {}", self.hint().flag("from", latest))
-        } else {
-            String::new()
-        };
+        let target = self.plan.target();
+        let further = self.further();
         let others: Vec<_> = with.iter().map(|it| it.name.clone()).collect();
 
         printable(&match action {
             RollbackAction::Publish if to == latest => {
-                format!("{name} stays on v{latest}; machines where it has failed try it again")
+                format!("{name} stays on {target}; machines where it has failed try it again")
             }
-            RollbackAction::Publish => {
+            RollbackAction::Publish | RollbackAction::Choose => {
                 let used = if services.is_empty() { String::new() } else { format!(" (used by {})", listed(services)) };
                 let others = with.iter().map(RollbackMember::describe);
-                let text = others
-                    .fold(format!("rolling {name} back from v{from} to v{to}{used}"), |text, it| text + "; " + &it);
-                if self.goal == Goal::Latest {
-                    format!("{text}; to repeat or hurry this, add --from {from}")
-                } else {
-                    text
-                }
+                others.fold(format!("rolling {name} back from v{from} to {target}{used}"), |text, it| text + "; " + &it)
             }
             RollbackAction::Discard if others.is_empty() => {
-                format!("discarding the candidate v{from} of {name}; the machines stay on v{latest}{further}")
+                format!("discarding the candidate v{from} of {name}; the machines stay on {target}{further}")
             }
             RollbackAction::Discard => format!(
-                "discarding the candidates of {name} and {}; the machines stay on {name} v{latest}{further}",
+                "discarding the candidates of {name} and {}; the machines stay on {name} {target}{further}",
                 others.join(", ")
             ),
             RollbackAction::Join if from > latest => {
+                let verb = if *finished { "stay on" } else { "return to" };
+                format!("the candidate v{from} of {name} is already discarded; the machines {verb} {target}{further}")
+            }
+            RollbackAction::Join if *finished => {
                 format!(
-                    "the candidate v{from} of {name} is already discarded; the machines return to v{latest}{further}"
+                    "{name} is already rolled back from v{from} to {target}, as v{latest}, so nothing has changed{further}"
                 )
             }
-            RollbackAction::Join => format!("{name} is already rolled back from v{from} to v{to}, as v{latest}"),
+            RollbackAction::Join => {
+                format!("{name} is already being rolled back from v{from} to {target}, as v{latest}")
+            }
             _ => format!("{name} was already rolled back from v{from} to v{to}, and has changed again since"),
         })
     }
 
-    /// Returns the question to ask before a doubtful plan. It names the other choice.
+    fn further(&self) -> String {
+        let hint = match self.plan.further {
+            None => return String::new(),
+            Some(Further { from: Some(operation), .. }) => self.hint().flag("from", operation),
+            Some(Further { to, .. }) => self.hint().flag("to", to),
+        };
+        format!("; to leave v{} too, run {hint}", self.plan.latest)
+    }
+
+    /// Says what may help if the service is not healthy although there is nothing left to roll back.
+    pub fn remedy(&self) -> String {
+        let restart = |service: &String| Hint::client("restart").operand(service).options("--now").to_string();
+        let restarts: Vec<_> = self.plan.services.iter().map(restart).collect();
+        let restart = if restarts.is_empty() {
+            "push a fix".to_owned()
+        } else {
+            format!("if it hangs, run {}", restarts.join(" and "))
+        };
+        printable(&format!("{} is not healthy; {restart}{}", self.name, self.further()))
+    }
+
+    /// Returns the command for each retained version that the operator could mean.
+    fn choices(&self) -> String {
+        let skipped = self.plan.skipped.iter().filter(|it| !it.pruned).map(|it| it.version);
+        let good = (self.plan.action == RollbackAction::Choose).then_some(self.plan.to);
+        skipped.chain(good).map(|version| self.hint().flag("to", version).to_string()).collect::<Vec<_>>().join(" or ")
+    }
+
+    /// Refuses a plan that needs a choice, when nobody can be asked.
+    pub fn undecided(&self) -> PublishError {
+        let name = &self.name;
+        PublishError::Refused(format!(
+            "a rollback of {name} would skip a version, so nothing was done; run {}",
+            self.choices()
+        ))
+    }
+
+    /// Returns the question to ask, if the plan needs a choice. It names the other one.
     pub fn question(&self) -> Option<String> {
-        let RollbackPlan { latest, to, skipped, with, .. } = &self.plan;
+        let RollbackPlan { action, latest, skipped, with, .. } = &self.plan;
         let others: String = with.iter().map(|it| it.describe() + ". ").collect();
-        let otherwise = match skipped.first() {
+        let otherwise = match skipped.iter().find(|it| !it.pruned) {
             Some(newest) => {
                 format!("To return to v{} instead, run {}.", newest.version, self.hint().flag("to", newest.version))
             }
             None => format!("To keep v{latest}, answer no."),
         };
-        self.plan
-            .is_doubtful()
-            .then(|| format!("{others}{otherwise}\nReplace {} v{latest} with the content of v{to}?", self.name))
+        (*action == RollbackAction::Choose).then(|| {
+            format!("{others}{otherwise}\nReplace {} v{latest} with the content of {}?", self.name, self.plan.target())
+        })
     }
 }
 
@@ -106,23 +146,48 @@ impl Session {
         if matches!(goal, Goal::To(_)) {
             plan.with.clear();
         }
-        plan.warnings().iter().for_each(|warning| warn(warning));
+        if !matches!(plan.action, RollbackAction::Discard | RollbackAction::Join) {
+            plan.warnings().iter().for_each(|warning| warn(warning));
+        }
 
         let history = self.history_hint(name);
-        let problem = match plan.action {
-            RollbackAction::Publish | RollbackAction::Discard | RollbackAction::Join | RollbackAction::Past => {
-                return Ok(Planned { plan, name: name.clone(), goal, latest });
+        let planned = Planned { plan, name: name.clone(), goal, latest };
+        let RollbackPlan { action, from, latest, operation, .. } = planned.plan;
+        let problem = match (action, goal) {
+            (
+                RollbackAction::Publish
+                | RollbackAction::Choose
+                | RollbackAction::Discard
+                | RollbackAction::Join
+                | RollbackAction::Past,
+                _,
+            ) => {
+                return Ok(planned);
             }
-            RollbackAction::NoEarlierVersion => "has no earlier version whose content is retained".to_owned(),
-            RollbackAction::NoGoodVersion => {
-                format!("has no earlier version that is known to be good; see {history}, and pass --to")
+            (RollbackAction::NoEarlierVersion, _) => "has no earlier version whose content is retained".to_owned(),
+            (RollbackAction::NoGoodVersion, _) => {
+                format!("has no earlier version that is known to be good; see {history}, and run {}", planned.choices())
             }
-            RollbackAction::NotCurrent if plan.from > plan.latest => format!("has no v{}; see {history}", plan.from),
-            RollbackAction::NotCurrent => {
-                format!("has changed since v{}, so nothing was rolled back; see {history}", plan.from)
+            (RollbackAction::Ambiguous, _) => {
+                let current = operation.map_or_default(|id| {
+                    format!(", or to undo the later one, run {}", planned.hint().flag("from", id))
+                });
+                format!("has had several contents as v{from}, so nothing was rolled back; see {history}{current}")
+            }
+            (RollbackAction::NotCurrent, Goal::FromOperation(id)) if from == 0 => {
+                format!("has no release {id}; see {history}")
+            }
+            (RollbackAction::NotCurrent, Goal::From(_)) if from > latest => format!("has no v{from}; see {history}"),
+            (RollbackAction::NotCurrent, _) => {
+                format!("has changed since v{from}, so nothing was rolled back; see {history}")
             }
         };
         Err(PublishError::Refused(format!("{name} {problem}")))
+    }
+
+    /// Returns the present facts about the artifact of a plan, if machines deploy it.
+    pub async fn facts(&self, planned: &Planned) -> Result<Option<FleetFacts>, PublishError> {
+        Ok(self.release(&planned.latest).await?.map(|release| release.facts).filter(|facts| facts.total() > 0))
     }
 
     /// Carries out a plan. Fails if the name has changed since, unless by the same rollback.
@@ -134,17 +199,18 @@ impl Session {
         };
 
         // Two operators may have typed the same command.
-        match self.plan_rollback(&planned.name, Goal::From(planned.plan.from)).await {
-            Ok(again) if again.plan.action == RollbackAction::Join && again.plan.to == planned.plan.to => {
-                self.send_rollback(&again, is_now).await
-            }
+        let is_same = |again: &RollbackPlan| {
+            (again.action, again.from, again.to) == (RollbackAction::Join, planned.plan.from, planned.plan.to)
+        };
+        match self.plan_rollback(&planned.name, Goal::Latest).await {
+            Ok(again) if is_same(&again.plan) => self.send_rollback(&again, is_now).await,
             Ok(_) | Err(_) => result,
         }
     }
 
     async fn send_rollback(&self, planned: &Planned, is_now: bool) -> Result<PublishOut, PublishError> {
         let Planned { plan, name, goal, latest } = planned;
-        let unchanged = |file, with| PublishOut { file, changed: false, stages: None, with };
+        let unchanged = |file, with| PublishOut { file, changed: false, operation: plan.operation, stages: None, with };
         let mut joined = Vec::new();
         for member in plan.with.iter().filter(|_| plan.action == RollbackAction::Join) {
             let Ok(QualifiedName { owner, name }) = member.name.parse() else { continue };
@@ -153,7 +219,7 @@ impl Session {
             joined.extend(file.map(|file| unchanged(file, Vec::new())));
         }
         // A request without `now` would end the hurry of an earlier one.
-        if plan.action == RollbackAction::Past || (plan.action == RollbackAction::Join && !is_now) {
+        if plan.action == RollbackAction::Past || (plan.action == RollbackAction::Join && (plan.finished || !is_now)) {
             return Ok(unchanged(latest.clone(), joined));
         }
 

@@ -3,27 +3,33 @@
 use std::io::{self, Write};
 
 use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::release_status::ReleaseOut;
 use shared::format::counted;
 
 use crate::duplicates::Duplicates;
 use crate::machines::summary;
 use crate::status::Listing;
 use crate::terminal::{align, print_json};
-use crate::wait::Subject;
-use crate::{report, rollout};
+use crate::wait::delivery::Delivery;
+use crate::{facts, report, rollout};
 
-impl Subject {
-    /// Prints the rollout unless it has been promoted, and otherwise the delivery with all its machines.
+impl Delivery {
+    /// Prints the three facts of a deployed artifact. Then prints the rollout unless it has been promoted, and otherwise the
+    /// delivery with all its machines.
     ///
     /// # Errors
     /// Fails if `out` cannot be written.
     pub fn print(&self, json: bool, out: &mut impl Write) -> io::Result<()> {
         if json {
-            return print_json(&self.delivery, out);
+            return print_json(&self.out, out);
         }
-        let machines = if self.is_stale { Vec::new() } else { self.delivery.machines.clone() };
+        if let Some(release) = &self.release {
+            facts::summary(&self.out.filename, &release.facts).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+        }
+
+        let machines = if self.is_stale { Vec::new() } else { self.out.machines.clone() };
         // Only a push says that no machine uses the name.
-        let delivery = DeliveryOut { machines, only_stored: false, ..self.delivery.clone() };
+        let delivery = DeliveryOut { machines, only_stored: false, ..self.out.clone() };
         match self.unpromoted() {
             Some(stages) => rollout::print(&delivery, stages, &self.down, out),
             None => report::print(&delivery, |_| true, out),
@@ -32,15 +38,20 @@ impl Subject {
 }
 
 impl Listing {
-    /// Prints a summary and a table or, with `json`, the array of deliveries.
+    /// Prints the health of the services and of the other deployed artifacts, a summary and a table or, with `json`, the array of deliveries.
     ///
     /// # Errors
     /// Fails if `out` cannot be written.
     pub fn print(&self, json: bool, out: &mut impl Write) -> io::Result<()> {
-        let deliveries: Vec<_> = self.files.iter().map(|subject| &subject.delivery).collect();
+        let deliveries: Vec<_> = self.files.iter().collect();
         if json {
             return print_json(&deliveries, out);
         }
+        let services = self.services.iter().map(|it| facts::outline(&it.name, &it.facts));
+        let releases = self.files.iter().filter_map(|file| self.deployed.get(&file.id));
+        let is_alone = |it: &&ReleaseOut| self.services.iter().all(|service| !it.services.contains(&service.name));
+        services.chain(facts::exceptions(releases.filter(is_alone))).try_for_each(|line| writeln!(out, "{line}"))?;
+
         let (removed, current): (Vec<&DeliveryOut>, Vec<_>) = deliveries.iter().partition(|it| it.removed);
         let (done, open): (Vec<_>, Vec<_>) = current.into_iter().partition(|it| it.complete && it.stages.is_none());
         let others = if removed.is_empty() { String::new() } else { format!(", {} no longer deployed", removed.len()) };

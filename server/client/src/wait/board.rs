@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use std::time::Duration;
 
-use grapevine_control::wire::facts::Changing;
+use grapevine_control::wire::facts::{ActivityState, Changing};
+use grapevine_control::wire::vitals::Step;
 use indicatif::{ProgressBar, ProgressStyle};
 use shared::format::{counted, natural, printable};
 use tokio::time::Instant;
@@ -18,20 +19,41 @@ const ERROR_DELAY: Duration = Duration::from_secs(2);
 const MAX_MACHINES: usize = 8;
 const TICK: Duration = Duration::from_millis(500);
 
+/// How often a pipe gets a line whose [`Cadence`] is periodic.
+const LINE_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a line must stay the same before a pipe gets it, if its [`Cadence`] asks for that.
+const LULL: Duration = Duration::from_secs(2);
+
 /// The state of a wait at one instant.
 #[derive(Debug, Default)]
-pub(super) struct Frame {
-    pub(super) line: String,
-    pub(super) done: u64,
-    pub(super) total: u64,
-    pub(super) changing: Vec<Changing>,
+pub(crate) struct Frame {
+    pub(crate) line: String,
+    pub(crate) cadence: Cadence,
+    pub(crate) done: u64,
+    pub(crate) total: u64,
+    pub(crate) changing: Vec<Changing>,
 }
 
-/// The default shows nothing.
-#[derive(Debug, Default)]
+/// When a pipe gets a line that has changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Cadence {
+    #[default]
+    Each,
+    /// Only if it lasts.
+    Lasting,
+    Periodic,
+    /// Only a terminal gets it.
+    InPlace,
+}
+
+/// Erases its bar when it is dropped.
+#[derive(Debug)]
 pub(super) struct Board {
-    is_visible: bool,
-    state: Mutex<State>,
+    state: State,
+    /// The latest line, and since when it has been the same.
+    current: (String, Instant),
+    /// When the next periodic line is due.
+    due: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -42,49 +64,61 @@ struct State {
     failing: BTreeMap<String, Option<Instant>>,
 }
 
-/// Erases the bar when it is dropped.
-pub(super) struct Shown<'a>(&'a Board);
-
-impl Drop for Shown<'_> {
+impl Drop for Board {
     fn drop(&mut self) {
-        std::mem::take(&mut *self.0.state()).bar.iter().for_each(ProgressBar::finish_and_clear);
+        self.state.bar.iter().for_each(ProgressBar::finish_and_clear);
     }
 }
 
+pub(super) fn is_in_place() -> bool {
+    io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
+}
+
 impl Board {
-    pub(super) fn visible() -> Self {
-        Self { is_visible: true, ..Self::default() }
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Self { state: State::default(), current: (String::new(), now), due: now + LINE_INTERVAL }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns whether `frame` differs from the one before, or has a machine in a step that ends by itself, such as a soak.
+    pub(super) fn is_progress(&self, Frame { line, changing, .. }: &Frame) -> bool {
+        let has_deadline = |Changing { activity, .. }: &Changing| {
+            activity.state == ActivityState::Soaking || activity.step.is_some_and(|step| step != Step::Unpacking)
+        };
+        *line != self.current.0 || changing.iter().any(has_deadline)
     }
 
-    pub(super) fn open(&self) -> Shown<'_> {
-        Shown(self)
-    }
-
-    pub(super) fn is_in_place(&self) -> bool {
-        self.is_visible && io::stderr().is_terminal() && std::env::var_os("TERM").is_some_and(|term| term != "dumb")
-    }
-
-    /// A pipe gets the frame's line only if it `is_due` and has changed.
-    pub(super) fn show(&self, mut frame: Frame, is_due: bool) {
+    pub(super) fn show(&mut self, mut frame: Frame) {
+        let now = Instant::now();
+        if frame.line != self.current.0 {
+            self.current = (frame.line.clone(), now);
+        }
+        if frame.line.is_empty() {
+            return;
+        }
         frame.changing.sort_by_cached_key(|it| (it.activity.seconds_left.is_none(), natural(&it.name)));
-        let mut state = self.state();
-        if self.is_in_place() {
-            state.draw(&frame);
-        } else if self.is_visible {
-            for line in state.news(frame, is_due, Instant::now()) {
-                // Standard error may be closed.
-                drop(writeln!(io::stderr(), "{line}"));
-            }
+        if is_in_place() {
+            return self.state.draw(&frame);
+        }
+
+        let is_due = match frame.cadence {
+            Cadence::Each => true,
+            Cadence::Lasting => now >= self.current.1 + LULL,
+            Cadence::Periodic => now >= self.due,
+            Cadence::InPlace => false,
+        };
+        if is_due {
+            self.due = now + LINE_INTERVAL;
+        }
+        for line in self.state.news(frame, is_due, now) {
+            // Standard error may be closed.
+            drop(writeln!(io::stderr(), "{line}"));
         }
     }
 }
 
 impl State {
-    fn draw(&mut self, Frame { line, done, total, changing }: &Frame) {
+    fn draw(&mut self, Frame { line, done, total, changing, .. }: &Frame) {
         let (shown, others) = changing.split_at(changing.len().min(MAX_MACHINES));
         let rows = align(shown.iter().map(|it| [it.name.clone(), it.activity.describe().unwrap_or_default()]));
         let more = (!others.is_empty()).then(|| format!("and {}", counted(others.len() as u64, "more machine")));
@@ -105,6 +139,7 @@ impl State {
         bar.set_message(text);
     }
 
+    /// Has the frame's line only if it `is_due` and has changed.
     fn news(&mut self, Frame { line, changing, .. }: Frame, is_due: bool, now: Instant) -> Vec<String> {
         let mut lines = Vec::new();
         if is_due && line != self.printed {

@@ -1,48 +1,63 @@
 //! The warnings during a wait: the machines that are absent, and what holds an update up in the server.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+
 use std::time::Duration;
 
 use grapevine_base::hint::Hint;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::readiness::ReadyOut;
+use grapevine_control::wire::wait::{Wait, Waiter};
 use shared::format::{counted, printable};
 use shared::ids::PeerId;
 use shared::wire::condition::Condition;
 use shared::wire::event::PartState;
-use shared::wire::fleet::RolloutState;
+use shared::wire::fleet::{RolloutCounts, RolloutState};
 use shared::wire::rest::ConditionOut;
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::client::Client;
+use crate::progress;
+use crate::report::describe_wait;
 
 const STOPPAGE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of absent machines that get a line each.
 const MAX_NAMED: usize = 3;
 
-/// Warns once about each fault that keeps updates from leaving the server.
-#[derive(Debug)]
-pub(super) struct Stoppages {
+/// Warns once about each absent machine, each obstacle, and each fault that keeps updates from leaving the server.
+#[derive(Debug, Clone)]
+pub(super) struct Notices {
+    /// When to ask the server about its faults.
     due: Instant,
-    reported: BTreeSet<String>,
+    stoppages: BTreeSet<String>,
+    absentees: BTreeSet<PeerId>,
+    obstacles: BTreeSet<Wait>,
 }
 
-impl Stoppages {
-    pub(super) fn new() -> Self {
-        Self { due: Instant::now() + STOPPAGE_INTERVAL, reported: BTreeSet::new() }
+impl Default for Notices {
+    fn default() -> Self {
+        let due = Instant::now() + STOPPAGE_INTERVAL;
+        Self { due, stoppages: BTreeSet::new(), absentees: BTreeSet::new(), obstacles: BTreeSet::new() }
+    }
+}
+
+impl Notices {
+    pub(super) fn report_obstacle(&mut self, wait: &Wait) {
+        if self.obstacles.insert(wait.clone()) {
+            progress::suspend(|| warn!("{}", describe_wait(wait, Waiter::Release)));
+        }
     }
 
-    /// Asks the server now and then, while an online machine lacks the announcement. Returns the new warnings.
-    pub(super) async fn look(&mut self, client: &Client, delivery: &DeliveryOut) -> Vec<String> {
-        if delivery.counts.pending == 0 || Instant::now() < self.due {
-            return Vec::new();
+    /// Asks the server now and then, while an online machine lacks the announcement.
+    pub(super) async fn report_stoppages(&mut self, client: &Client, counts: &RolloutCounts) {
+        if counts.pending == 0 || Instant::now() < self.due {
+            return;
         }
-
         self.due = Instant::now() + STOPPAGE_INTERVAL;
+
         // The wait itself deals with an unavailable server.
-        let Ok(ReadyOut { broker, bridge, conditions, .. }) = client.readiness().await else { return Vec::new() };
+        let Ok(ReadyOut { broker, bridge, conditions, .. }) = client.once().readiness().await else { return };
         let outages =
             [("broker", Some(broker)), ("bridge", bridge)].into_iter().filter_map(|(part, state)| match state? {
                 PartState::Down { reason } => Some((part.to_owned(), format!("the {part} is down: {reason}"))),
@@ -53,22 +68,20 @@ impl Stoppages {
         };
         let conditions = conditions.into_iter().filter(stops_updates).map(|it| (it.name.code().to_owned(), it.detail));
 
-        let new = outages.chain(conditions).filter(|(kind, _)| self.reported.insert(kind.clone()));
-        new.map(|(_, text)| printable(&text)).collect()
+        for (_, text) in outages.chain(conditions).filter(|(kind, _)| self.stoppages.insert(kind.clone())) {
+            progress::suspend(|| warn!("{}", printable(&text)));
+        }
     }
-}
 
-/// The absent machines that a wait has reported.
-#[derive(Debug, Default)]
-pub(super) struct Absentees(Mutex<BTreeSet<PeerId>>);
+    /// Names each offline or legacy machine with the remedy.
+    pub(super) fn report_absentees(&mut self, delivery: &DeliveryOut) {
+        progress::suspend(|| self.name_absentees(delivery));
+    }
 
-impl Absentees {
-    /// Names each offline or legacy machine once, with the remedy.
-    pub(super) fn report(&self, delivery: &DeliveryOut) {
-        let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    fn name_absentees(&mut self, delivery: &DeliveryOut) {
         let absent =
             delivery.machines.iter().filter(|it| matches!(it.state, RolloutState::Offline | RolloutState::Legacy));
-        let new: Vec<_> = absent.filter(|machine| reported.insert(machine.id)).collect();
+        let new: Vec<_> = absent.filter(|machine| self.absentees.insert(machine.id)).collect();
 
         let (named, others) = new.split_at(new.len().min(MAX_NAMED));
         for machine in named {

@@ -68,9 +68,9 @@ impl Hint {
         Self { options: Some(options), ..self }
     }
 
-    /// Suggests leaving `version` of one of `owner`'s names, which is safe to repeat.
-    pub fn rollback(owner: &str, name: &str, version: u64) -> Self {
-        Self::for_name("rollback", owner, name).flag("from", version)
+    /// Suggests undoing a `change` of one of `owner`'s names, which is safe to repeat. That is an operation or a version.
+    pub fn rollback(owner: &str, name: &str, change: impl fmt::Display) -> Self {
+        Self::for_name("rollback", owner, name).flag("from", change)
     }
 
     /// Adds a flag before those of the connection.

@@ -121,6 +121,8 @@ pub enum ApiError {
     /// The request conflicts with the resource's current state.
     #[error("{0}")]
     Conflict(String),
+    #[error("{0}")]
+    Withdrawn(String),
     #[error("this route requires a WebSocket handshake")]
     NotAWebSocket,
     #[error("the server's disk is full; nothing was changed")]
@@ -193,6 +195,7 @@ impl ApiError {
             }
             Self::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid input"),
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Conflict"),
+            Self::Withdrawn(_) => (StatusCode::CONFLICT, "withdrawn", "Withdrawn content"),
             Self::NotAWebSocket => (StatusCode::UPGRADE_REQUIRED, "not-a-websocket", "WebSocket required"),
             Self::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk-full", "Disk full"),
             Self::PeerSilent(_) => (StatusCode::BAD_GATEWAY, "peer-silent", "Peer unavailable"),

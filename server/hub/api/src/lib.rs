@@ -336,6 +336,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(services::list))
         .routes(routes!(services::get))
         .routes(routes!(services::restart))
+        .routes(routes!(routes::operations::list))
+        .routes(routes!(routes::operations::get))
         .routes(routes!(sets::publish))
         .routes(routes!(recover::recover))
         .routes(routes!(republish::republish))

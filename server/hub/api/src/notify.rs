@@ -23,14 +23,15 @@ use grapevine_control::notify::News;
 use grapevine_control::notify::absence::{Absences, GRACE_MS};
 use grapevine_control::output::{health_without_output, message_without_output};
 use grapevine_control::wire::notification::{Backlogs, Notification, NotifyEvent};
+use grapevine_control::wire::operation::Operation;
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State, Trial, TrialState};
 use grapevine_fleet::Fleet;
 use grapevine_net::tls::Trust;
 use grapevine_storage::store::Store;
+use grapevine_storage::store::announcements;
 use grapevine_storage::store::error::StoreError;
-use grapevine_storage::store::rollouts::RolloutAnnouncer;
 use grapevine_storage::store::status::FileScope;
 use shared::gossip::runtime::millis;
 use shared::ids::{FileId, Version};
@@ -93,7 +94,7 @@ impl Notifier {
         let stored = watch::Sender::new(());
         let announcer = Arc::new(Announcer { store: store.clone(), fleet: fleet.clone(), dashboard, senders, stored });
         if !announcer.senders.is_empty() {
-            store.announce_rollouts_with(&announcer);
+            store.announce_with(&announcer);
         }
         announcer
     }
@@ -223,28 +224,53 @@ impl Announcer {
         move |backlogs| messages.iter().for_each(|message| backlogs.push(receivers, message))
     }
 
-    fn describe(&self, mut news: News, names: Vec<String>, publisher: Option<String>) -> Notification {
+    fn describe(&self, news: News, names: Vec<String>, publisher: Option<String>) -> Notification {
+        self.compose(news, None, names, publisher)
+    }
+
+    fn compose(
+        &self,
+        mut news: News,
+        operation: Option<&Operation>,
+        names: Vec<String>,
+        publisher: Option<String>,
+    ) -> Notification {
         let page = match names.as_slice() {
-            [name, others @ ..] if others.is_empty() || news.event.is_of_rollout() => page_of(name),
+            [name, others @ ..] if others.is_empty() || news.event.is_of_change() => page_of(name),
             _ => String::new(),
         };
         let keys: Vec<_> = names.iter().filter_map(|name| Some(name.parse::<QualifiedName>().ok()?.key())).collect();
-        let services: BTreeSet<_> = keys.iter().flat_map(|key| self.fleet.declared(*key).names).collect();
+        let restarted = operation.and_then(|it| it.service.clone());
+        let services: BTreeSet<_> = match &restarted {
+            Some(service) => [service.clone()].into(),
+            None => keys.iter().flat_map(|key| self.fleet.declared(*key).names).collect(),
+        };
 
         // A receiver may read what every machine may.
         if news.reason.is_some() && self.fleet.companions(&keys).iter().any(|artifact| artifact.has_readers) {
-            let replace =
-                if news.event == NotifyEvent::Unhealthy { health_without_output } else { message_without_output };
+            let replace = if news.event == NotifyEvent::Unhealthy || (restarted.is_some() && !news.machines.is_empty())
+            {
+                health_without_output
+            } else {
+                message_without_output
+            };
             news.reason = news.reason.as_deref().map(replace);
         }
 
         let url = format!("{}{page}", self.dashboard);
-        news.describe(names, services.into_iter().collect(), publisher, url, clock::rfc3339(clock::now_ms()))
+        news.describe(operation, names, services.into_iter().collect(), publisher, url, clock::rfc3339(clock::now_ms()))
     }
 }
 
-impl RolloutAnnouncer for Announcer {
-    fn message(&self, rollout: &Rollout, note: Note) -> Option<Notification> {
+impl announcements::Announcer for Announcer {
+    fn of_operation(&self, operation: &Operation) -> Notification {
+        let of_service = operation.service.as_ref().and_then(|service| self.fleet.service_names().remove(service));
+        let names = of_service.into_iter().flatten().map(|name| name.to_string());
+        let names = names.chain(operation.artifacts().map(|it| it.name.clone())).collect();
+        self.compose(operation.into(), Some(operation), names, operation.user.clone())
+    }
+
+    fn of_rollout(&self, rollout: &Rollout, note: Note) -> Option<Notification> {
         let update = &rollout.candidate.update;
         let first = format!("{}/{}", update.owner.as_ref()?, update.name);
         let names = [first].into_iter().chain(note.with.into_iter().map(|it| it.name));

@@ -11,6 +11,7 @@ use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::set::Companion;
 use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::readers::{Readers, ReadersError};
 use shared::ids::{ContentHash, FileId};
 
@@ -55,13 +56,14 @@ pub(crate) async fn commit(
     content: Content,
 ) -> Result<(Outcome, Extension<Subject>), ApiError> {
     let fleet = state.swarm.fleet();
-    let (request, former_set) = prepare(state, request).await?;
+    let (mut request, former_set) = prepare(state, request).await?;
     if let (Target::NewFile | Target::File(_), Content::Upload(new)) = (&request.target, &content)
         && let Ok(name) = new.name.parse()
     {
-        refuse_lookalike(state, &QualifiedName { owner: request.user.clone(), name }).await?;
+        let name = QualifiedName { owner: request.user.clone(), name };
+        refuse_lookalike(state, &name).await?;
+        request.is_name_deployed = fleet.is_deployed(name.key());
     }
-
     let asks_for_retry = match (&request.target, &content) {
         // An upload to a file by its ID is unchanged only if it is repeated.
         (Target::File(_), Content::Upload(_)) => false,
@@ -140,6 +142,8 @@ async fn conclude(state: &AppState, request: &Request, outcome: &Outcome, asks_f
         fleet.pardon_trials(&outcome.file);
     }
     fleet.wake_rollouts();
+    outcome.operation.inspect(|id| fleet.follow_operation(*id));
+
     let stages = if matches!(outcome.effect, Effect::Staged(_)) {
         Some("staged")
     } else if matches!(request.staging, Staging::Bypass | Staging::Paced) {
@@ -149,7 +153,9 @@ async fn conclude(state: &AppState, request: &Request, outcome: &Outcome, asks_f
     } else {
         None
     };
-    Subject::with_stages(&outcome.file, stages)
+    let mut subject = Subject::with_stages(&outcome.file, stages);
+    subject.is_now = request.staging == Staging::Bypass;
+    subject
 }
 
 /// Returns the refusal that [`commit`] would give content with this `hash`, or new content.
@@ -168,17 +174,28 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
     let mut set = BTreeSet::new();
     let latest = match &request.target {
         Target::NewFile => return Ok((request, set)),
-        Target::File(file) => state.store.file(file.clone(), request.user.clone(), None).await,
+        Target::File(file) => {
+            let latest = state.store.file(file.clone(), request.user.clone(), None).await;
+            if let Ok(latest) = &latest {
+                request.is_deployed = is_deployed(state, latest).await?;
+            }
+            latest
+        }
         Target::Name { name, .. } => {
             wait_for_machines(state).await;
             let name = QualifiedName { owner: request.user.clone(), name: name.clone() };
             refuse_lookalike(state, &name).await?;
+            request.is_deployed = state.swarm.fleet().is_deployed(name.key());
             state.store.named(name).await
         }
     };
     let fleet = state.swarm.fleet();
     // A version that has just gone live must not be pruned.
     fleet.record_deployments().await;
+    if request.is_deployed {
+        // An operation that has just finished must not be superseded.
+        fleet.review_operations(&state.store).await;
+    }
     let staging = match latest {
         Ok(latest) => {
             let name = name_key(&latest.owner, &latest.name);
@@ -201,6 +218,13 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
         request.staging = staging;
     }
     Ok((request, set))
+}
+
+/// Of several files with a name, machines deploy only the oldest.
+async fn is_deployed(state: &AppState, file: &FileRecord) -> Result<bool, StoreError> {
+    let Ok(name) = file.name.parse() else { return Ok(false) };
+    let name = QualifiedName { owner: file.owner.clone(), name };
+    Ok(state.swarm.fleet().is_deployed(name.key()) && state.store.named(name).await?.id == file.id)
 }
 
 /// Refuses a new name that spells the `OWNER/NAME` of another artifact. The publisher means that one, and the new name
@@ -239,6 +263,12 @@ fn refusal(target: &Target, error: CommitError) -> ApiError {
         CommitError::NoMachine | CommitError::NotKept(_) | CommitError::Uneven => {
             ApiError::Rejected(StatusCode::CONFLICT, error.to_string())
         }
-        CommitError::Readers(_) | CommitError::Takeover(_) => ApiError::Conflict(error.to_string()),
+        CommitError::Withdrawn(..) => ApiError::Withdrawn(error.to_string()),
+        CommitError::Empty(_) => ApiError::Invalid(error.to_string()),
+        CommitError::Readers(_)
+        | CommitError::Takeover(_)
+        | CommitError::NotADirectory(_)
+        | CommitError::NotAFile(_)
+        | CommitError::SecondFile(_) => ApiError::Conflict(error.to_string()),
     }
 }

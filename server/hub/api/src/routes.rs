@@ -17,6 +17,7 @@ pub(crate) mod machines;
 pub(crate) mod names;
 pub(crate) mod notifications;
 pub(crate) mod openapi;
+pub(crate) mod operations;
 pub mod peers;
 pub(crate) mod policies;
 pub(crate) mod promote;

@@ -122,7 +122,7 @@ impl Delivery<'_> {
         self.key.is_some_and(|key| machine.info.deployments.contains(&key))
     }
 
-    fn is_drained_on(&self, machine: &Machine) -> bool {
+    pub(crate) fn is_drained_on(&self, machine: &Machine) -> bool {
         self.key.is_some_and(|key| machine.is_in_maintenance(key))
     }
 

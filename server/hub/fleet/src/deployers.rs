@@ -6,6 +6,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::condition_code::ConditionCode;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
+use shared::wire::status::NameKey;
 
 use crate::Fleet;
 
@@ -16,6 +17,10 @@ impl Fleet {
         let roster = self.0.roster.lock();
         let deployers = roster.machines().iter().filter(|(_, machine)| machine.info.deployments.contains(&key));
         deployers.map(|(id, _)| *id).collect()
+    }
+
+    pub fn is_deployed(&self, name: NameKey) -> bool {
+        self.0.roster.lock().machines().values().any(|machine| machine.info.deployments.contains(&name))
     }
 
     /// Returns whether a machine's deployments may be waiting for what their configuration names.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use grapevine_base::error_chain::explain;
 use grapevine_control::notify::Finding;
 use grapevine_control::notify::absence::Attendance;
+use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::notification::Absent;
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
@@ -72,9 +73,10 @@ impl Fleet {
         self.0.roster.lock().pardon_trials(file);
     }
 
-    /// Counts the machines that deploy a name by their state, and describes the `listed` ones.
-    pub fn release(&self, release: &Release, listed: Listed) -> Listing {
-        self.0.roster.lock().release(release, listed)
+    /// Counts the machines that deploy a name by their state, and describes the `listed` ones. Its operation may be one of the
+    /// current `orders`.
+    pub fn release(&self, release: &Release, orders: &[Record], listed: Listed) -> Listing {
+        self.0.roster.lock().release(release, orders, listed)
     }
 
     /// Returns the files whose deployments have changed since the previous call.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use grapevine_control::wire::operation::{OperationId, OperationMachine};
 use grapevine_control::wire::turn::{Hold, HoldMark};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
@@ -27,13 +28,14 @@ pub enum HoldError {
 }
 
 impl Fleet {
-    /// Begins or ends a hold, and waits briefly for the machine to confirm. The store chooses the hold's time.
-    pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<(), HoldError> {
-        let known = self.update(|roster| {
+    /// Begins or ends a hold, and waits briefly for the machine to confirm. The store chooses the hold's time. Returns the
+    /// operation, unless there was no hold to end.
+    pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<Option<OperationId>, HoldError> {
+        let (known, name) = self.update(|roster| {
             let machine = roster.listed_machine(id).ok_or(HoldError::NotFound)?;
             let name = printable(&machine.name);
             if !hold.mark.is_held || !machine.info.deployments.is_empty() {
-                Ok(machine.hold_mark())
+                Ok((machine.hold_mark(), name))
             } else if machine.is_reporter() {
                 Err(HoldError::NoDeployment(name))
             } else {
@@ -43,11 +45,11 @@ impl Fleet {
         // Every new mark ends the machine's slot, which an `unhold` without a hold must not do.
         let is_stored = |(machine, stored): &(PeerId, Hold)| *machine == id && stored.mark.is_held;
         if !hold.mark.is_held && !known.is_held && !store.agenda().await?.holds.iter().any(is_stored) {
-            return Ok(());
+            return Ok(None);
         }
 
         let mark = HoldMark { at_ms: known.at_ms, ..hold.mark };
-        let stored = store.set_hold(id, Hold { mark, ..hold }).await?;
+        let (stored, operation) = store.set_hold(OperationMachine { id, name }, Hold { mark, ..hold }).await?;
         let mut changes = self.changes();
         let is_held = stored.mark.is_held;
         self.update(|roster| {
@@ -61,6 +63,6 @@ impl Fleet {
         let is_due = || self.0.roster.lock().machines().get(&id).is_some_and(|it| it.is_online() && !it.knows_hold());
         let confirmed = async { while is_due() && changes.changed().await.is_ok() {} };
         drop(timeout(CONFIRMATION_TIME, confirmed).await);
-        Ok(())
+        Ok(Some(operation))
     }
 }

@@ -4,7 +4,7 @@ use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, MISCONFIGURED};
 use grapevine_control::wire::facts::{ActivityOut, ActivityState, HealthState, MachineFacts, Purpose};
 use grapevine_control::wire::service::Presence as Membership;
-use grapevine_control::wire::service_status::RestartState;
+
 use grapevine_control::wire::slot::{Cause, Maintenance, NameReport, ServiceReport};
 use grapevine_control::wire::vitals::{Check, Step, Vitals, Work};
 use shared::format::printable;
@@ -56,12 +56,6 @@ impl<'a> Instance<'a> {
 
     pub(crate) fn hiding(self, hidden: &'a [NameKey]) -> Self {
         Self { hidden, ..self }
-    }
-
-    /// Returns the part of it that belongs to one service, if any does.
-    pub(crate) fn within(&self, service: &str) -> Option<Self> {
-        let names: Vec<_> = self.records.iter().map(|record| record.name).collect();
-        Some(Self::of_service(self.id, self.machine, service, &names)?.hiding(self.hidden))
     }
 
     pub(crate) fn record(&self, name: NameKey) -> Option<&'a DeploymentReport> {
@@ -218,27 +212,5 @@ impl<'a> Instance<'a> {
 
     pub(crate) fn owes_restart(&self, counter: u64) -> bool {
         self.machine.slots.is_none() || self.reports.iter().any(|(_, it)| it.restarted.is_some_and(|it| it < counter))
-    }
-
-    /// Returns `None` if the restart is not for this machine.
-    pub(crate) fn restart_state(&self, counter: u64) -> Option<RestartState> {
-        let reports = &self.reports;
-        let lacks_reload = reports.iter().map(|(_, it)| it.restarted).max() == Some(None);
-        if self.machine.is_held() || lacks_reload {
-            return None;
-        }
-
-        let is_due = self.owes_restart(counter);
-        // A report without vitals says only that the service is trying something again.
-        let has_failed = |(service, name): &(&ServiceReport, &NameReport)| {
-            name.vitals.as_ref().map_or(service.is_retry, |vitals| vitals.restart_error.is_some())
-        };
-        Some(match self.is_healthy() {
-            _ if is_due && reports.iter().any(has_failed) => RestartState::Failed,
-            _ if is_due => RestartState::Waiting,
-            Some(false) => RestartState::Failed,
-            Some(true) if !reports.iter().any(|(_, it)| it.is_changing) => RestartState::Done,
-            Some(true) | None => RestartState::Restarting,
-        })
     }
 }

@@ -6,6 +6,7 @@
 //! 3. `rollout_driver` steps the rollouts with the reports and the operators' [`holds`] and [`orders`]. It commits each
 //!    step to the catalogue, and only then tells the machines.
 //! 4. `standing` combines all of this into one machine's state for one version, which `delivery` describes for the API.
+//! 5. `referee` gives each operation its outcome, from the machines' parts in it.
 
 mod background;
 pub mod companions;
@@ -20,6 +21,7 @@ mod legacy;
 mod machine;
 mod names;
 pub mod orders;
+mod referee;
 mod rollout_driver;
 mod roster;
 pub mod session;
@@ -58,6 +60,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{Instant, sleep};
 
 use crate::deployments::Recorder;
+use crate::referee::Referee;
 pub use crate::rollout_driver::Audience;
 pub use crate::roster::releases::{Listed, Listing};
 pub use crate::roster::service_status::{Detail as ServiceDetail, Part as ServicePart};
@@ -106,6 +109,11 @@ struct Inner {
     changes: watch::Sender<()>,
     /// Wakes the task that drives staged rollouts.
     rollouts_changed: Notify,
+    /// Locked before `roster`.
+    referee: tokio::sync::Mutex<Referee>,
+    /// Wakes the task that decides the operations.
+    operation_begun: Notify,
+    decisions: watch::Sender<()>,
     candidates: watch::Sender<Vec<Arc<FileUpdate>>>,
     uploads: watch::Sender<Arriving>,
     last_upload: AtomicU64,
@@ -136,6 +144,9 @@ impl Fleet {
             changed: Notify::new(),
             changes: watch::Sender::new(()),
             rollouts_changed: Notify::new(),
+            referee: tokio::sync::Mutex::default(),
+            operation_begun: Notify::new(),
+            decisions: watch::Sender::new(()),
             candidates: watch::Sender::default(),
             uploads: watch::Sender::default(),
             last_upload: AtomicU64::new(0),

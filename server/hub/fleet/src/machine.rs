@@ -392,6 +392,13 @@ impl Machine {
         }
     }
 
+    /// Returns whether it has yet to leave the candidate of `rollout`, or of an earlier one.
+    pub(crate) fn has_candidate_of(&self, id: &PeerId, rollout: &Rollout) -> bool {
+        let record = || self.records.get(&key_of(&rollout.candidate.update)?);
+        self.part(id, rollout)
+            .map_or_else(|| record().is_some_and(|it| it.candidate().is_some()), Part::is_on_candidate)
+    }
+
     /// Returns the latest report about a rollout of the name. A pass ends with the removal of its deployment.
     pub(crate) fn trial_report(&self, name: NameKey, file: &FileId) -> Option<&(RolloutId, Progress)> {
         let runs_candidate = self.records.get(&name).is_some_and(|it| it.candidate().is_some());

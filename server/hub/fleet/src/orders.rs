@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::record::{Asker, Record};
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::operation::{OperationId, OperationMachine};
 use grapevine_control::wire::service_status::{ServiceGroup, ServiceStatus};
-use grapevine_control::wire::slot::{Cause, Change, NameReport, ServiceReport};
-use grapevine_control::wire::turn::{Hold, HoldMark};
+
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
-use grapevine_storage::store::turns::Agenda;
+
 use shared::format::printable;
 use shared::ids::PeerId;
 
@@ -45,14 +46,6 @@ pub enum OrderError {
     Store(#[from] StoreError),
 }
 
-/// Returns whether a name waits for an operator's restart, or is in the middle of one that has not failed.
-fn is_restarting(service: &ServiceReport, name: &NameReport, counter: u64) -> bool {
-    let is_order = |change: Change| matches!(change.cause, Cause::Order(_));
-    let is_behind = name.restarted.is_some_and(|restarted| restarted < counter);
-    let is_under_way = name.is_changing && service.outage.is_none();
-    name.wants.is_some_and(is_order) || (is_under_way && (is_behind || name.made.is_some_and(|it| is_order(it.change))))
-}
-
 impl Fleet {
     /// Returns the names of each declared service.
     pub fn service_names(&self) -> BTreeMap<String, BTreeSet<QualifiedName>> {
@@ -69,8 +62,14 @@ impl Fleet {
         self.0.roster.lock().differing_groups(&[service.to_owned()])
     }
 
-    pub fn service(&self, name: &str, parts: &[ServicePart], detail: ServiceDetail) -> ServiceStatus {
-        self.0.roster.lock().service_status(name, parts, detail)
+    pub fn service(
+        &self,
+        name: &str,
+        parts: &[ServicePart],
+        orders: &[Record],
+        detail: ServiceDetail,
+    ) -> ServiceStatus {
+        self.0.roster.lock().service_status(name, parts, orders, detail)
     }
 
     pub fn machine(&self, id: PeerId) -> Option<MachineOut> {
@@ -84,11 +83,15 @@ impl Fleet {
         Ok(())
     }
 
-    /// With `is_now`, all machines restart at once. That hurries an earlier restart which is unfinished.
-    pub async fn restart(&self, store: &Store, service: &str, is_now: bool) -> Result<(), OrderError> {
-        let Agenda { policies, orders, .. } = store.agenda().await?;
-        let counter = orders.restarts.get(service).copied().unwrap_or(0);
-        let (known, is_unfinished) = self.update(|roster| {
+    /// With `--now`, all machines restart at once. That joins an open restart in which an online machine is still restarting.
+    pub async fn restart(&self, store: &Store, service: &str, asker: Asker) -> Result<OperationId, OrderError> {
+        self.review_operations(store).await;
+        let is_now = asker.is_now;
+        let policies = store.agenda().await?.policies;
+        let earlier =
+            store.current_orders().await?.into_iter().find(|it| it.operation.service.as_deref() == Some(service));
+
+        let (known, joined) = self.update(|roster| {
             let machines = || roster.machines().values().filter(|it| it.records_of(service).next().is_some());
             let paced = roster.services(&policies).paced();
             if !is_now
@@ -99,50 +102,48 @@ impl Fleet {
             }
             let started = machines().filter(|it| it.records_of(service).all(|own| !it.is_out_of_service(own.name)));
             let known = started.flat_map(|it| it.reports_of(service)).filter_map(|(_, it)| it.restarted).max();
-            let online = machines().filter(|it| it.is_online() && !it.is_held());
-            let is_unfinished =
-                online.flat_map(|it| it.reports_of(service)).any(|(own, name)| is_restarting(own, name, counter));
-            Ok((known.ok_or(OrderError::NothingToRestart)?, is_unfinished))
+            let open =
+                earlier.filter(|it| is_now && it.operation.is_open()).map(|it| roster.measure(&it, &[]).operation);
+            Ok((
+                known.ok_or(OrderError::NothingToRestart)?,
+                open.filter(|it| it.counts.fetching > 0).and_then(|it| it.id),
+            ))
         })?;
 
-        if !(is_now && is_unfinished) {
-            store.order_restart(service.to_owned(), known).await?;
-        }
-        if is_now {
-            store.hurry_restart(service.to_owned()).await?;
-            self.wake_rollouts();
-        }
-        Ok(self.read_orders(store).await?)
+        let operation = store.order_restart(service.to_owned(), known, joined, asker).await?;
+        self.pass_on(store, operation).await
     }
 
-    /// Begins or ends a machine's drain. Repeating either changes nothing.
+    /// Begins or ends a machine's drain. Repeating either changes nothing on the machine.
     pub async fn set_drain(
         &self,
         store: &Store,
         id: PeerId,
         is_drained: bool,
-        user: Option<String>,
-    ) -> Result<(), OrderError> {
+        asker: Asker,
+    ) -> Result<OperationId, OrderError> {
         self.read_orders(store).await?;
-        let known = self.update(|roster| {
+        self.review_operations(store).await;
+        let (known, name) = self.update(|roster| {
             let machine = roster.machines().get(&id).ok_or(OrderError::NotFound)?;
             match printable(&machine.name) {
-                _ if !is_drained || machine.is_draining() => Ok(machine.drain_mark()),
+                name if !is_drained || machine.is_draining() => Ok((machine.drain_mark(), name)),
                 name if !machine.is_reporter() => Err(OrderError::Unreported { name, absence: machine.silence() }),
                 name if machine.info.deployments.is_empty() => Err(OrderError::NoDeployment(name)),
                 name if machine.is_held() => Err(OrderError::Held(name)),
-                _ => Ok(machine.drain_mark()),
+                name => Ok((machine.drain_mark(), name)),
             }
         })?;
 
-        if known.is_held != is_drained {
-            store
-                .order_drain(id, Hold { mark: HoldMark { is_held: is_drained, ..known }, user, message: None })
-                .await?;
-            self.read_orders(store).await?;
-            self.wake_rollouts();
-        }
-        Ok(())
+        let operation = store.order_drain(OperationMachine { id, name }, (known, is_drained), asker).await?;
+        self.pass_on(store, operation).await
+    }
+
+    async fn pass_on(&self, store: &Store, operation: OperationId) -> Result<OperationId, OrderError> {
+        self.wake_rollouts();
+        self.follow_operation(operation);
+        self.read_orders(store).await?;
+        Ok(operation)
     }
 
     /// Checks that every machine can change those of `names` that it has in one restart. Returns the number of machines.

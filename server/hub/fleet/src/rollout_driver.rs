@@ -34,7 +34,7 @@ use crate::Fleet;
 use crate::machine::Machine;
 use crate::rollout_driver::backend::{Backend, Server};
 use crate::roster::services::Declared;
-use crate::standing::Part;
+
 use crate::versions::key_of;
 
 mod backend;
@@ -130,10 +130,8 @@ impl Fleet {
         let Some(key) = key_of(update) else { return Audience::default() };
         let roster = self.0.roster.lock();
         let deploying = || roster.deploying(key, &update.file).filter(|(_, machine)| !machine.is_held());
-        let is_reverting = |(id, machine): &(&PeerId, &Machine)| {
-            let runs_candidate = || machine.records.get(&key).is_some_and(|record| record.candidate().is_some());
-            rollout.is_undone() && machine.part(id, rollout).map_or_else(runs_candidate, Part::is_on_candidate)
-        };
+        let is_reverting =
+            |(id, machine): &(&PeerId, &Machine)| rollout.is_undone() && machine.has_candidate_of(id, rollout);
         Audience {
             machines: deploying().count(),
             unstaged: roster.unstaged(update),

@@ -5,7 +5,7 @@ mod discovery;
 mod findings;
 mod gate_view;
 mod last_reports;
-mod operations;
+pub(crate) mod operations;
 mod orders;
 mod publishing;
 mod records;
@@ -33,12 +33,13 @@ use grapevine_base::events::Hub;
 use grapevine_base::names::name_key;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::metadata::FileRecord;
 use prometheus_client::metrics::histogram::Histogram;
 use roaring::RoaringBitmap;
 use shared::gossip::trust::{Publisher, Trust};
-use shared::ids::{PeerId, Version};
+use shared::ids::{FileId, PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::event::Event;
 use shared::wire::fleet::RolloutCounts;
@@ -91,6 +92,10 @@ pub(crate) struct Roster {
     stalled: BTreeMap<NameKey, Arc<Wait>>,
     /// The stored restart counters.
     restarts: BTreeMap<String, u64>,
+    /// The watched operation of each version.
+    watched: BTreeMap<(FileId, Version), OperationId>,
+    /// The latest operations that this host has stored, and told the machines of.
+    pub(crate) begun: BTreeSet<OperationId>,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
     done_seconds: Histogram,
@@ -119,6 +124,8 @@ impl Roster {
             unrecorded: Unrecorded::default(),
             stalled: BTreeMap::new(),
             restarts: BTreeMap::new(),
+            watched: BTreeMap::new(),
+            begun: BTreeSet::new(),
             origin_rejections: None,
             done_seconds: Histogram::new(summary::DONE_BUCKETS),
             names_changed: true,

@@ -90,6 +90,8 @@ pub(crate) struct Standing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     WentLive,
+    /// It went live, became unhealthy, and has not recovered.
+    Relapsed,
     Failed,
     Offline,
 }
@@ -99,8 +101,9 @@ impl Facts<'_> {
         let skipped = self.skip_cause();
         let delivery = if skipped.is_some() { RolloutState::Skipped } else { self.delivery() };
         let fate = match self.phase {
-            Some(Phase::Done) if !self.is_unrecovered => Some(Fate::WentLive),
-            Some(Phase::Done | Phase::DownloadFailed | Phase::ExportFailed) => Some(Fate::Failed),
+            Some(Phase::Done) if self.is_unrecovered => Some(Fate::Relapsed),
+            Some(Phase::Done) => Some(Fate::WentLive),
+            Some(Phase::DownloadFailed | Phase::ExportFailed) => Some(Fate::Failed),
             _ => matches!(delivery, RolloutState::Offline | RolloutState::Legacy).then_some(Fate::Offline),
         };
         let release = if self.is_held { ReleaseState::Pending } else { self.release(delivery) };

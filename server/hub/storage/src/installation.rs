@@ -26,10 +26,11 @@ const PROBE_OBJECT: &str = "write-test";
 const MIGRATIONS: [&str; 2] = [include_str!("installation/schema.sql"), include_str!("installation/to_2.sql")];
 /// Scripts that add tables which older hosts ignore, each with the last table that it creates. Running one again would
 /// lock tables that those hosts are using.
-const ADDITIONS: [(&str, &str); 3] = [
+const ADDITIONS: [(&str, &str); 4] = [
     (include_str!("installation/additions.sql"), "readers"),
     (include_str!("installation/idempotency_outcomes.sql"), "idempotency_outcomes"),
     (include_str!("installation/turns.sql"), "failures"),
+    (include_str!("installation/operations.sql"), "operation_subjects"),
 ];
 /// The oldest server with 64-bit transaction IDs and Unicode normalisation, as `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 130_000;

@@ -92,7 +92,7 @@ impl dyn Sql + '_ {
 
     /// Makes other transactions that lock the same subject wait until this one ends. SQLite has only one writer.
     ///
-    /// To avoid deadlocks, lock in this order: key or name, file, content.
+    /// To avoid deadlocks, lock in this order: key or name, file, operations, notifications, content.
     pub(crate) fn lock(&self, subject: std::fmt::Arguments<'_>) -> Result<(), DbError> {
         if self.sqlite().is_some() {
             return Ok(());

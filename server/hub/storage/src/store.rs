@@ -8,7 +8,7 @@
 //! it, or failed to add it, has a known outcome. The next start finishes such deletions after a crash. Any other
 //! unreferenced blob is quarantined, never deleted.
 
-mod announcements;
+pub mod announcements;
 pub mod bad_blobs;
 mod candidate_blob;
 mod catalogue;
@@ -30,6 +30,7 @@ pub mod migration;
 pub mod multi_host;
 pub mod names;
 pub mod notes;
+pub mod operations;
 mod orders;
 mod outbox;
 mod parked;
@@ -47,6 +48,7 @@ mod signing;
 pub mod startup;
 pub mod status;
 pub mod turns;
+mod withdrawals;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -158,7 +160,7 @@ struct StoreInner {
     /// Files for which peers have newer versions than the catalogue.
     divergence: Mutex<Divergence>,
     peer_seals: Mutex<PeerSeals>,
-    announcer: Mutex<Option<Weak<dyn rollouts::RolloutAnnouncer>>>,
+    announcer: Mutex<Option<Weak<dyn announcements::Announcer>>>,
 }
 
 impl StoreInner {

@@ -1,24 +1,54 @@
 //! Turns an event into a message, whose text mentions nobody and links only the dashboard.
 
 use shared::format::{counted, natural, printable, truncated};
+use shared::ids::Version;
 
 use crate::notify::News;
-use crate::wire::notification::{Notification, NotifyEvent};
+use crate::wire::notification::{Notification, NotifiedOperation, NotifyEvent};
+use crate::wire::operation::{Operation, OperationOutcome};
 
 const MAX_LISTED: usize = 100;
 const MAX_NAMED_IN_TEXT: usize = 3;
 const MAX_TEXT_REASON_BYTES: usize = 300;
 
 impl NotifyEvent {
-    /// Returns whether it concerns a rollout. Several names are then a set, and the version is that of the first.
-    pub fn is_of_rollout(self) -> bool {
-        matches!(self, Self::Promoted | Self::Aborted | Self::Paused)
+    /// Returns whether it concerns one change. Several names are then a set or a service, and the version is that of the first.
+    pub fn is_of_change(self) -> bool {
+        matches!(self, Self::Promoted | Self::Aborted | Self::Paused | Self::Operation)
     }
 }
 
+impl From<&Operation> for News {
+    fn from(operation: &Operation) -> Self {
+        let machines = if operation.is_open() { &operation.absent } else { &operation.failed };
+        Self {
+            event: NotifyEvent::Operation,
+            version: Version(operation.subject.as_ref().map_or(0, |it| it.version)),
+            machines: machines.clone(),
+            reason: operation.reason.clone(),
+        }
+    }
+}
+
+/// `place` names the machines that have failed, or are absent.
+fn describe_operation(operation: &Operation, by: &str, place: &str) -> String {
+    let result = match operation.outcome {
+        OperationOutcome::Open => {
+            format!("is done on {} of {}, and waits for {place}", operation.done, operation.total)
+        }
+        OperationOutcome::Succeeded => "has succeeded".to_owned(),
+        OperationOutcome::Failed if place.is_empty() => "has failed".to_owned(),
+        OperationOutcome::Failed => format!("has failed on {place}"),
+        ending @ (OperationOutcome::Aborted | OperationOutcome::Superseded) => format!("was {}", ending.word()),
+    };
+    format!("The {}{by} {result}", operation.change(true))
+}
+
 impl News {
+    /// `operation` is the one that it was made from, if any.
     pub fn describe(
         self,
+        operation: Option<&Operation>,
         mut names: Vec<String>,
         services: Vec<String>,
         publisher: Option<String>,
@@ -47,12 +77,13 @@ impl News {
             NotifyEvent::Online => format!("Machines that deploy {name} are online again ({place})"),
             NotifyEvent::MachinesOffline => format!("{place} {is} offline; other machines still deploy {name}"),
             NotifyEvent::MachinesOnline => format!("{place} {is} online again"),
+            NotifyEvent::Operation => operation.map(|it| describe_operation(it, &by, &place)).unwrap_or_default(),
             NotifyEvent::Test => "This is a test message from Grapevine".to_owned(),
         };
         let cause = reason.as_deref().and_then(|reason| reason.lines().next());
         let cause = cause.map(|line| format!(": {}", truncated(line, MAX_TEXT_REASON_BYTES))).unwrap_or_default();
         // Not all names of several machines need belong to a service.
-        let has_service = !services.is_empty() && (names.len() == 1 || event.is_of_rollout());
+        let has_service = !services.is_empty() && (names.len() == 1 || event.is_of_change());
         let service = if has_service { format!("Service {}: ", listed(&services, "service")) } else { String::new() };
         let line = printable(&format!("{service}{sentence}{cause}"));
         let text = format!("{} {url}", line.split(' ').map(inert).collect::<Vec<_>>().join(" "));
@@ -69,6 +100,12 @@ impl News {
             machines,
             machine_count,
             reason,
+            operation: operation.map(|it| NotifiedOperation {
+                id: it.id,
+                kind: it.kind,
+                outcome: it.outcome,
+                now: it.now,
+            }),
             url,
             text,
         }

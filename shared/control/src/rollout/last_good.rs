@@ -4,11 +4,27 @@ use shared::format::{counted, printable};
 
 use crate::wire::deploy_status::VersionOut;
 
-/// Sets `objection` and `last_good` in `history`, which is sorted newest first. `excused` counts the failures of a
-/// version on machines that have since been forgotten, held or excluded.
-pub fn judge(history: &mut [VersionOut], excused: impl Fn(u64) -> u32) {
-    let failures =
-        |it: &VersionOut| it.outcome.map_or(0, |outcome| outcome.failed.saturating_sub(excused(it.file.version)));
+/// What is known about a version besides its history.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Circumstances {
+    /// Numbers of the machines that have failed it, and on which it became unhealthy, but that have since been forgotten,
+    /// held or excluded.
+    pub excused: [u32; 2],
+    /// The version of the rollback that has withdrawn its content.
+    pub withdrawn_by: Option<u64>,
+}
+
+/// Sets `objection` and `last_good` in `history`, which is sorted newest first.
+pub fn judge(history: &mut [VersionOut], circumstances: impl Fn(&VersionOut) -> Circumstances) {
+    let trouble = |it: &VersionOut| {
+        let outcome = it.outcome?;
+        let [failed, unhealthy] = circumstances(it).excused;
+        match (outcome.failed.saturating_sub(failed), outcome.unhealthy.saturating_sub(unhealthy)) {
+            (0, 0) => None,
+            (0, count) => Some(format!("was unhealthy on {}", counted(count.into(), "machine"))),
+            (count, _) => Some(format!("failed on {}", counted(count.into(), "machine"))),
+        }
+    };
     let has_results = |it: &&VersionOut| it.outcome.is_some_and(|outcome| outcome.live + outcome.failed > 0);
     // Versions from before any machine reported count as good.
     let first_reported = history.iter().rfind(has_results).map_or(u64::MAX, |it| it.file.version);
@@ -26,18 +42,21 @@ pub fn judge(history: &mut [VersionOut], excused: impl Fn(u64) -> u32) {
         }
         // The content's latest result counts: an earlier failure may have had another cause.
         let judged = same().find(has_results).unwrap_or(version);
-        let machines = counted(failures(judged).into(), "machine");
-        match judged.file.version {
-            _ if failures(judged) == 0 => {}
-            other if other == number => return Some(format!("failed on {machines}")),
-            other => return Some(format!("has the content of v{other}, which failed on {machines}")),
+        match (trouble(judged), judged.file.version) {
+            (None, _) => {}
+            (trouble, other) if other == number => return trouble,
+            (Some(trouble), other) => return Some(format!("has the content of v{other}, which {trouble}")),
         }
+        if let Some(rollback) = circumstances(version).withdrawn_by {
+            return Some(format!("was rolled back by v{rollback}"));
+        }
+
         let later = history.iter().filter(|it| it.file.version >= judged.file.version);
         let mut aborted = later.flat_map(|it| &it.aborted).filter(|rollout| rollout.content_hash == *content);
         if let Some(reason) = aborted.find_map(|rollout| rollout.reason.as_deref()) {
             return Some(format!("has the content of a rollout that was aborted: {}", printable(reason)));
         }
-        let was_live = judged.outcome.is_some_and(|outcome| outcome.live > 0) || number < first_reported;
+        let was_live = judged.outcome.is_some_and(|outcome| outcome.good() > 0) || number < first_reported;
         (!was_live).then(|| "has not been live on any machine".to_owned())
     };
     let objections: Vec<_> = history.iter().map(object).collect();
@@ -70,7 +89,7 @@ mod tests {
     }
 
     fn choose(mut history: Vec<VersionOut>, excused: u32) -> Option<u64> {
-        judge(&mut history, |_| excused);
+        judge(&mut history, |_| Circumstances { excused: [excused; 2], withdrawn_by: None });
         history.iter().find(|version| version.last_good == Some(true)).map(|version| version.file.version)
     }
 
@@ -87,6 +106,13 @@ mod tests {
     fn versions_from_before_the_first_report_are_trusted() {
         assert_eq!(choose(history(&[("a", 0, 0), ("b", 0, 0), ("c", 0, 0)]), 0), Some(2));
         assert_eq!(choose(history(&[("a", 0, 0), ("b", 0, 1), ("c", 0, 1)]), 0), Some(1));
+    }
+
+    #[test]
+    fn version_that_was_unhealthy_when_it_was_replaced_is_skipped() {
+        let mut versions = history(&[("a", 2, 0), ("b", 2, 0), ("c", 2, 0)]);
+        versions[1].outcome.as_mut().unwrap().unhealthy = 1;
+        assert_eq!([0, 1].map(|excused| choose(versions.clone(), excused)), [Some(1), Some(2)]);
     }
 
     #[test]

@@ -1,18 +1,26 @@
 //! Plans a rollback, so that repeating the command continues it instead of going back again.
 
+use std::collections::BTreeSet;
+
 use crate::wire::deploy_status::VersionOut;
+use crate::wire::operation::{Operation, OperationId, OperationKind};
 use crate::wire::releases::Origin;
-use crate::wire::rollback::{RollbackAction, RollbackPlan, SkippedVersion};
+use crate::wire::rollback::{Further, RollbackAction, RollbackPlan, SkippedVersion};
+
+#[cfg(test)]
+mod tests;
 
 const MAX_SKIPPED: usize = 5;
 
 /// What the operator has asked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
-    /// Undo the latest change, unless that is an unfinished rollback.
+    /// Undo the latest change, unless that is a rollback or a discard.
     Latest,
-    /// Leave this version or candidate, unless that has been done.
+    /// Leave the version or candidate with this number, unless that has been done.
     From(u64),
+    /// The same for the version or candidate of this operation.
+    FromOperation(OperationId),
     To(u64),
 }
 
@@ -30,27 +38,26 @@ pub enum Candidate {
 pub struct Facts<'a> {
     /// Judged, and sorted newest first.
     pub history: &'a [VersionOut],
+    /// The pushes, promotions, rollbacks and discards, newest first. Each has this name as its subject.
+    pub operations: &'a [Operation],
     pub candidate: Candidate,
-    /// Whether a machine has yet to leave a discarded candidate, and that has not failed.
-    pub is_reverting: bool,
-    /// Whether an expected machine has yet to finish the latest version, and that has not failed.
-    pub is_spreading: bool,
+    /// The content hash of that candidate.
+    pub candidate_hash: Option<&'a str>,
 }
 
-/// Leaves the other names and the services to the caller.
+/// Leaves the message, the other names and the services to the caller.
 pub fn plan(facts: Facts<'_>, goal: Goal) -> RollbackPlan {
-    let latest = facts.latest();
-    let has_candidate = matches!(facts.candidate, Candidate::Open | Candidate::Aborted);
-
     match goal {
         Goal::To(version) => facts.publish(version),
-        Goal::Latest if has_candidate => facts.discard(RollbackAction::Discard),
-        Goal::Latest if facts.is_reverting => facts.discard(RollbackAction::Join),
-        Goal::Latest => {
-            let unfinished = facts.restored_by(latest).filter(|_| facts.is_spreading);
-            unfinished.map_or_else(|| facts.last_good(), |to| facts.join(to))
+        Goal::Latest => facts.undo_latest(),
+        Goal::From(number) => facts.leave_number(number),
+        Goal::FromOperation(id) => {
+            let operation = facts.operations.iter().find(|it| it.id == Some(id));
+            match operation.and_then(|it| it.subject.as_ref()) {
+                Some(subject) => facts.leave(subject.version, &subject.content_hash),
+                None => facts.refuse(RollbackAction::NotCurrent, 0),
+            }
         }
-        Goal::From(version) => facts.leave(version, has_candidate),
     }
 }
 
@@ -63,6 +70,11 @@ impl Facts<'_> {
         self.history.iter().find(|it| it.file.version == number)
     }
 
+    /// Is empty for a pruned version.
+    fn content(&self, number: u64) -> Option<&str> {
+        self.version(number).map(|it| it.file.content_hash.as_str())
+    }
+
     /// Returns the version whose content `number` has restored, if it is a rollback.
     fn restored_by(&self, number: u64) -> Option<u64> {
         match self.version(number)?.note.origin {
@@ -71,47 +83,108 @@ impl Facts<'_> {
         }
     }
 
+    /// Returns the operations that lead to this version or candidate.
+    fn operations_on(&self, number: u64, content: Option<&str>) -> impl Iterator<Item = &Operation> {
+        self.operations.iter().filter(move |operation| {
+            operation
+                .subject
+                .as_ref()
+                .is_some_and(|it| (it.version, Some(it.content_hash.as_str())) == (number, content))
+        })
+    }
+
+    fn latest_operation(&self, kind: OperationKind) -> Option<&Operation> {
+        self.operations_on(self.latest(), self.content(self.latest())).find(|it| it.kind == kind)
+    }
+
     fn blank(&self, action: RollbackAction) -> RollbackPlan {
         let latest = self.latest();
         RollbackPlan { action, latest, from: latest, to: latest, ..RollbackPlan::default() }
     }
 
-    fn leave(&self, from: u64, has_candidate: bool) -> RollbackPlan {
-        let latest = self.latest();
-        let next = from.saturating_add(1);
-        if from == latest + 1 && self.candidate != Candidate::None {
-            return self.discard(if has_candidate { RollbackAction::Discard } else { RollbackAction::Join });
+    fn refuse(&self, action: RollbackAction, from: u64) -> RollbackPlan {
+        RollbackPlan { from, ..self.blank(action) }
+    }
+
+    fn undo_latest(&self) -> RollbackPlan {
+        match self.restored_by(self.latest()) {
+            _ if self.candidate != Candidate::None => self.leave_candidate(),
+            Some(to) => self.continue_rollback(to),
+            None => self.previous(),
         }
+    }
 
-        // Suppose that the candidate v3 is discarded, and v2 is then rolled back. That rollback gets the number 3, and a
-        // repeated `--from 3` must not undo it. Once it has failed, the hints name it with the same flag.
-        let reuses_number = self.version(from.saturating_sub(1)).is_some_and(|base| !base.aborted.is_empty());
-        let has_failed = self.version(from).and_then(|it| it.outcome).is_some_and(|outcome| outcome.failed > 0);
-        let as_candidate = self.restored_by(from).filter(|_| reuses_number && !has_failed).map(|to| (from, to));
-        let content = |number| self.version(number).map(|it| &it.file.content_hash);
+    /// A push after an abort, and a rollback after a discard, get the number of the candidate.
+    fn leave_number(&self, number: u64) -> RollbackPlan {
+        let aborted = self.version(number.saturating_sub(1)).into_iter().flat_map(|base| &base.aborted);
+        let candidate = self.candidate_hash.filter(|_| number == self.latest() + 1);
+        let current = candidate.or(self.content(number));
+        let contents: BTreeSet<_> = aborted.map(|it| it.content_hash.as_str()).chain(current).collect();
 
-        match self.restored_by(next).map(|to| (next, to)).or(as_candidate) {
-            Some((rollback, to)) if rollback == latest && self.candidate != Candidate::Open => self.join(to),
-            Some((rollback, _)) if content(rollback - 1) == content(latest) => {
-                RollbackPlan { from, ..self.blank(RollbackAction::NotCurrent) }
+        match Vec::from_iter(contents).as_slice() {
+            [] => self.refuse(RollbackAction::NotCurrent, number),
+            [content] => self.leave(number, content),
+            _ => {
+                let operation = self.operations_on(number, current).find_map(|it| it.id);
+                RollbackPlan { operation, ..self.refuse(RollbackAction::Ambiguous, number) }
             }
-            Some((_, to)) => RollbackPlan { from, to, ..self.blank(RollbackAction::Past) },
-            None if from == latest && self.candidate != Candidate::Open => self.last_good(),
-            None => RollbackPlan { from, ..self.blank(RollbackAction::NotCurrent) },
         }
     }
 
-    fn can_go_further(&self) -> bool {
-        self.history.iter().any(|it| it.last_good == Some(true))
+    fn leave(&self, from: u64, content: &str) -> RollbackPlan {
+        let latest = self.latest();
+        if from == latest + 1 && self.candidate_hash == Some(content) {
+            return self.leave_candidate();
+        }
+        if self.content(from).is_none_or(|own| !own.is_empty() && own != content) {
+            // It was a candidate. A rollback that has its number has also ended it.
+            return match self.restored_by(from) {
+                Some(to) => RollbackPlan { from, to, ..self.blank(RollbackAction::Past) },
+                None => self.refuse(RollbackAction::NotCurrent, from),
+            };
+        }
+
+        match self.restored_by(from + 1) {
+            Some(to) if from + 1 == latest && self.candidate != Candidate::Open => self.continue_rollback(to),
+            Some(_) if self.content(latest) == Some(content) => self.refuse(RollbackAction::NotCurrent, from),
+            Some(to) => RollbackPlan { from, to, ..self.blank(RollbackAction::Past) },
+            None if from == latest && self.candidate != Candidate::Open => self.previous(),
+            None => self.refuse(RollbackAction::NotCurrent, from),
+        }
     }
 
-    fn discard(&self, action: RollbackAction) -> RollbackPlan {
-        RollbackPlan { from: self.latest() + 1, can_go_further: self.can_go_further(), ..self.blank(action) }
+    fn leave_candidate(&self) -> RollbackPlan {
+        let plan = RollbackPlan { from: self.latest() + 1, ..self.with_further(RollbackAction::Discard) };
+        if self.candidate == Candidate::Discarded { self.join(OperationKind::Discard, plan) } else { plan }
     }
 
-    fn join(&self, to: u64) -> RollbackPlan {
+    fn continue_rollback(&self, to: u64) -> RollbackPlan {
         let from = self.latest().saturating_sub(1);
-        RollbackPlan { from, to, can_go_further: self.can_go_further(), ..self.blank(RollbackAction::Join) }
+        self.join(OperationKind::Rollback, RollbackPlan { from, to, ..self.with_further(RollbackAction::Join) })
+    }
+
+    /// Without an operation, as when no machine deploys the name, nothing is left to do.
+    fn join(&self, kind: OperationKind, plan: RollbackPlan) -> RollbackPlan {
+        match self.latest_operation(kind) {
+            Some(operation) if operation.needs_retry() => self.blank(RollbackAction::Publish),
+            operation => RollbackPlan {
+                action: RollbackAction::Join,
+                operation: operation.and_then(|it| it.id),
+                finished: !operation.is_some_and(Operation::is_open),
+                ..plan
+            },
+        }
+    }
+
+    fn with_further(&self, action: RollbackAction) -> RollbackPlan {
+        let RollbackPlan { action: next, to, latest, .. } = self.previous();
+        let published = self.operations_on(latest, self.content(latest)).last().and_then(|it| it.id);
+        let further = if next == RollbackAction::Publish {
+            Some(Further { to, from: published })
+        } else {
+            (next == RollbackAction::Choose).then_some(Further { to, from: None })
+        };
+        RollbackPlan { can_go_further: further.is_some(), further, ..self.blank(action) }
     }
 
     fn publish(&self, to: u64) -> RollbackPlan {
@@ -119,127 +192,27 @@ impl Facts<'_> {
         RollbackPlan { to, objection, ..self.blank(RollbackAction::Publish) }
     }
 
-    fn last_good(&self) -> RollbackPlan {
-        let current = self.history.first().map(|it| &it.file.content_hash);
-        let mut others = self.history.iter().filter(|it| !it.file.pruned && Some(&it.file.content_hash) != current);
-        let skip = |it: &VersionOut| SkippedVersion {
-            version: it.file.version,
-            objection: it.objection.clone().unwrap_or_default(),
+    /// Returns to the newest version with other content, if nothing speaks against it.
+    fn previous(&self) -> RollbackPlan {
+        let current = self.content(self.latest());
+        let mut others = self.history.iter().filter(|it| Some(it.file.content_hash.as_str()) != current);
+        let skip = |VersionOut { file, objection, .. }: &VersionOut| {
+            let objection = if file.pruned { "was pruned".to_owned() } else { objection.clone().unwrap_or_default() };
+            SkippedVersion { version: file.version, objection, pruned: file.pruned }
         };
-        let skipped = others.clone().take_while(|it| it.last_good != Some(true)).take(MAX_SKIPPED).map(skip).collect();
+        let above = others.clone().take_while(|it| it.last_good != Some(true)).enumerate();
+        let skipped: Vec<_> = above
+            .filter(|(index, it)| *index == 0 || !it.file.pruned)
+            .take(MAX_SKIPPED)
+            .map(|(_, it)| skip(it))
+            .collect();
 
-        let Some(to) = others.clone().find(|it| it.last_good == Some(true)).map(|it| it.file.version) else {
-            let action =
-                if others.next().is_some() { RollbackAction::NoGoodVersion } else { RollbackAction::NoEarlierVersion };
-            return RollbackPlan { skipped, ..self.blank(action) };
+        let (action, to) = match others.clone().find(|it| it.last_good == Some(true)) {
+            Some(good) if skipped.is_empty() => (RollbackAction::Publish, good.file.version),
+            Some(good) => (RollbackAction::Choose, good.file.version),
+            None if others.any(|it| !it.file.pruned) => (RollbackAction::NoGoodVersion, self.latest()),
+            None => return self.blank(RollbackAction::NoEarlierVersion),
         };
-        let withdrawn_by = self.restored_by(to + 1).map(|_| to + 1);
-        RollbackPlan { withdrawn_by, skipped, ..self.publish(to) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::rollout::last_good::judge;
-    use RollbackAction::{Discard, Join, NoEarlierVersion, NoGoodVersion, NotCurrent, Past, Publish};
-
-    /// Each word is a version, oldest first. Its letter is the content. `!` marks a failure, `<N` a rollback to N, and `+`
-    /// an aborted rollout on top.
-    fn history(words: &str) -> Vec<VersionOut> {
-        let version = |(index, word): (usize, &str)| {
-            let failed = u32::from(word.contains('!'));
-            let restored = word.split_once('<').map(|(_, to)| to.parse::<u64>().unwrap());
-            let aborted = word.contains('+').then(|| json!({ "started_at": "", "size_bytes": 1, "content_hash": "z" }));
-            let version = json!({
-                "id": "f", "filename": "site", "owner_id": "ci", "version": index + 1, "size_bytes": 1,
-                "content_type": "", "content_hash": word.get(..1), "created_at": "", "updated_at": "",
-                "outcome": { "live": 1 - failed, "failed": failed, "offline": 0 },
-                "origin": restored.map(|version| json!({ "kind": "rollback", "version": version })),
-                "aborted": Vec::from_iter(aborted),
-            });
-            serde_json::from_value(version).unwrap()
-        };
-        let mut history: Vec<_> = words.split(' ').enumerate().map(version).collect();
-        history.reverse();
-        judge(&mut history, |_| 0);
-        history
-    }
-
-    fn settled(history: &[VersionOut]) -> Facts<'_> {
-        Facts { history, candidate: Candidate::None, is_reverting: false, is_spreading: false }
-    }
-
-    fn outline(facts: Facts<'_>, goal: Goal) -> (RollbackAction, u64, u64) {
-        let plan = plan(facts, goal);
-        (plan.action, plan.from, plan.to)
-    }
-
-    #[test]
-    fn unfinished_rollback_is_joined_and_an_unfinished_push_is_undone() {
-        for (words, expected) in [("a b a<1", (Join, 2, 1)), ("a b", (Publish, 2, 1))] {
-            let history = history(words);
-            assert_eq!(outline(Facts { is_spreading: true, ..settled(&history) }, Goal::Latest), expected);
-        }
-    }
-
-    #[test]
-    fn candidate_is_discarded_and_an_unfinished_discard_is_joined() {
-        let history = history("a b");
-        for (candidate, is_reverting, expected) in [
-            (Candidate::Open, false, (Discard, 3, 2)),
-            (Candidate::Aborted, true, (Discard, 3, 2)),
-            (Candidate::Discarded, true, (Join, 3, 2)),
-            (Candidate::Discarded, false, (Publish, 2, 1)),
-        ] {
-            assert_eq!(outline(Facts { candidate, is_reverting, ..settled(&history) }, Goal::Latest), expected);
-        }
-    }
-
-    #[test]
-    fn plan_that_restores_withdrawn_content_or_skips_a_version_is_doubtful() {
-        for (words, warnings) in [
-            ("a b c", &[][..]),
-            ("a b a<1", &["v2 was rolled back by v3, and this restores it"]),
-            ("a b! c", &["skipping v2, which failed on 1 machine"]),
-        ] {
-            let plan = plan(settled(&history(words)), Goal::Latest);
-            assert_eq!(plan.warnings(), warnings);
-            assert_eq!(plan.is_doubtful(), !warnings.is_empty());
-        }
-    }
-
-    #[test]
-    fn name_without_a_good_earlier_version_has_no_target() {
-        assert_eq!(plan(settled(&history("a")), Goal::Latest).action, NoEarlierVersion);
-        assert_eq!(plan(settled(&history("a! b")), Goal::Latest).action, NoGoodVersion);
-    }
-
-    #[test]
-    fn from_leaves_its_version_at_most_once() {
-        for (words, candidate, from, expected) in [
-            ("a b", Candidate::None, 2, (Publish, 2, 1)),
-            ("a b", Candidate::Aborted, 2, (Publish, 2, 1)),
-            ("a b", Candidate::Open, 2, (NotCurrent, 2, 2)),
-            ("a b", Candidate::Open, 3, (Discard, 3, 2)),
-            ("a b", Candidate::Discarded, 3, (Join, 3, 2)),
-            ("a b", Candidate::None, 3, (NotCurrent, 3, 2)),
-            ("a b", Candidate::None, u64::MAX, (NotCurrent, u64::MAX, 2)),
-            ("a b c", Candidate::None, 2, (NotCurrent, 2, 3)),
-            ("a b a<1", Candidate::None, 2, (Join, 2, 1)),
-            ("a b a<1", Candidate::None, 3, (Publish, 3, 2)),
-            ("a b a<1", Candidate::Open, 2, (Past, 2, 1)),
-            ("a b a<1 c", Candidate::None, 2, (Past, 2, 1)),
-            ("a b a<1", Candidate::Aborted, 2, (Join, 2, 1)),
-            ("a b a<1 b<2", Candidate::None, 2, (NotCurrent, 2, 4)),
-            ("a b+ a<1", Candidate::None, 3, (Join, 2, 1)),
-            ("a b+ a!<1", Candidate::None, 3, (Publish, 3, 2)),
-        ] {
-            let history = history(words);
-            let facts = Facts { candidate, ..settled(&history) };
-            assert_eq!(outline(facts, Goal::From(from)), expected, "{words}, {candidate:?}, from {from}");
-        }
+        RollbackPlan { to, skipped, ..self.blank(action) }
     }
 }

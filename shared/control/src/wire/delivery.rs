@@ -200,11 +200,25 @@ impl DeliveryOut {
         }
         self.machines.sort_by_key(|machine| machine.state);
 
-        let mut counts = self.counts;
-        let legacy = std::mem::take(&mut counts.legacy);
-        counts.expected = counts.expected.saturating_sub(legacy);
-        counts.skipped = counts.skipped.saturating_add(legacy);
+        let counts = self.counts.without_legacy();
         self.with_counts(counts)
+    }
+
+    /// Counts every expected machine as done, as an operation that has succeeded does. What has happened since is health.
+    #[must_use]
+    pub fn finished(mut self) -> Self {
+        for machine in self.machines.iter_mut().filter(|machine| machine.state != RolloutState::Skipped) {
+            machine.state = RolloutState::Done;
+        }
+        let RolloutCounts { expected, skipped, reached, holding, .. } = self.counts;
+        self.with_counts(RolloutCounts {
+            expected,
+            done: expected,
+            skipped,
+            reached,
+            holding,
+            ..RolloutCounts::default()
+        })
     }
 
     /// Returns `OWNER/NAME`.

@@ -36,9 +36,25 @@ pub struct Disk {
 pub struct Outcome {
     /// Machines on which it went live.
     pub live: u32,
+    /// Those of them on which it became unhealthy later, and did not recover.
+    #[serde(default)]
+    pub unhealthy: u32,
+    /// Machines on which it did not go live.
     pub failed: u32,
     /// Machines that were offline and had no result.
     pub offline: u32,
+}
+
+impl Outcome {
+    /// Returns the number of machines on which it went live and stayed healthy.
+    pub fn good(self) -> u32 {
+        self.live.saturating_sub(self.unhealthy)
+    }
+
+    /// Returns the number of machines on which it failed or became unhealthy.
+    pub fn bad(self) -> u32 {
+        self.failed + self.unhealthy
+    }
 }
 
 /// A version in a file's history.
@@ -54,7 +70,7 @@ pub struct VersionOut {
     /// Why a rollback should not return to this version, as a phrase that follows its number.
     #[serde(default)]
     pub objection: Option<String>,
-    /// Whether this is the default of a rollback: the newest retained version without an objection whose content
+    /// Whether this is the best target of a rollback: the newest retained version without an objection whose content
     /// differs from the latest.
     #[serde(default)]
     pub last_good: Option<bool>,

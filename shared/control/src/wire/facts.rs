@@ -3,7 +3,7 @@
 
 #[cfg(test)]
 mod tests;
-mod text;
+pub(super) mod text;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,8 +13,9 @@ use shared::format::natural;
 use shared::ids::PeerId;
 use utoipa::ToSchema;
 
-use crate::wire::halt::Halt;
+pub use self::text::with_message;
 use crate::wire::machine::RunningOut;
+use crate::wire::operation::Operation;
 use crate::wire::verdict::VerdictLevel;
 use crate::wire::vitals::Step;
 use crate::wire::wait::Wait;
@@ -130,6 +131,9 @@ pub struct FleetFacts {
     pub runs: Vec<RunCount>,
     pub held: u32,
     pub drifted: u32,
+    /// Number of machines on which the latest version has failed outside `operation`, for example after they joined.
+    #[serde(default)]
+    pub failed: u32,
     /// The current operation, or else the latest one.
     pub operation: Option<Operation>,
     /// Whether a machine has something to reload, and a restart can go in turns.
@@ -151,79 +155,9 @@ pub struct RunCount {
     #[schema(inline)]
     pub release: RunningOut,
     pub machines: u32,
-}
-
-/// A change of the fleet. It leaves out the held machines. Machines are listed by name.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Operation {
-    pub kind: OperationKind,
-    pub state: OperationState,
-    /// When it began (RFC 3339).
-    pub started_at: String,
-    /// The version or candidate that it releases. `null` for a restart or a drain, and if the caller may not see the name.
-    pub subject: Option<Subject>,
-    /// The current stage of a rollout, counted from 1, and the number of stages.
-    #[schema(value_type = Option<Vec<usize>>)]
-    pub stage: Option<(usize, usize)>,
-    pub done: u32,
-    pub total: u32,
-    /// The machines that are updating or soaking.
-    pub active: Vec<String>,
-    /// The machines that have yet to leave a failed release.
-    pub reverting: Vec<String>,
-    pub failed: Vec<String>,
-    /// The machines that lack the change, and are offline, stopped or drained.
-    pub absent: Vec<String>,
-    /// Why it is paused, was aborted or has failed.
-    pub reason: Option<String>,
-    /// The machines that block it.
-    pub wait: Option<Wait>,
-    pub halt: Option<Halt>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = OperationSubject)]
-pub struct Subject {
-    /// File ID.
-    pub id: String,
-    /// `OWNER/NAME`.
-    pub name: String,
-    /// A candidate has the number that it would become.
-    pub version: u64,
-    /// The version whose content a rollback has published.
-    pub restored: Option<u64>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum OperationKind {
-    Rollout,
-    Rollback,
-    Restart,
-    Drain,
-    /// A version that was published without stages. Kinds that a later server adds are read as this one.
-    #[default]
-    #[serde(other)]
-    Update,
-}
-
-/// In order of urgency.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum OperationState {
-    Failed,
-    Blocked,
-    Paused,
-    Running,
-    /// The candidate has not been discarded.
-    Aborted,
-    /// Only absent machines remain.
-    Incomplete,
-    Finished,
-    /// States that a later server adds are read as this one.
-    #[default]
-    #[serde(other)]
-    Unknown,
+    /// The message with which its content was published.
+    #[serde(default)]
+    pub message: Option<String>,
 }
 
 impl HealthState {
@@ -290,8 +224,10 @@ impl FleetFacts {
             });
         }
 
-        sum.runs =
-            runs.into_iter().map(|(release, machines)| RunCount { release: release.clone(), machines }).collect();
+        sum.runs = runs
+            .into_iter()
+            .map(|(release, machines)| RunCount { release: release.clone(), machines, message: None })
+            .collect();
         sum.runs.sort_by_cached_key(|RunCount { release, .. }| {
             (natural(&release.name), Reverse((release.version, release.candidate)))
         });
@@ -311,6 +247,11 @@ impl FleetFacts {
         self.health_level() <= VerdictLevel::Warning
     }
 
+    /// Returns whether the service works on some machine, and fails its checks on none.
+    pub fn is_serving(&self) -> bool {
+        self.health_level() != VerdictLevel::Error && self.health.keys().any(|health| !health.is_exception())
+    }
+
     /// It is good only if every machine is healthy.
     pub fn health_level(&self) -> VerdictLevel {
         self.health.keys().min_by_key(|health| health.rank()).map_or(VerdictLevel::Idle, |worst| worst.level())
@@ -318,7 +259,13 @@ impl FleetFacts {
 
     pub fn runs_level(&self) -> VerdictLevel {
         let is_frozen = self.held > 0 && self.held == self.total();
-        if self.drifted > 0 || is_frozen { VerdictLevel::Warning } else { VerdictLevel::Idle }
+        if self.failed > 0 {
+            VerdictLevel::Error
+        } else if self.drifted > 0 || is_frozen {
+            VerdictLevel::Warning
+        } else {
+            VerdictLevel::Idle
+        }
     }
 
     /// Returns the worst of the three levels.
@@ -329,20 +276,5 @@ impl FleetFacts {
 
     pub fn needs_attention(&self) -> bool {
         self.level() <= VerdictLevel::Warning
-    }
-}
-
-impl Operation {
-    pub fn level(&self) -> VerdictLevel {
-        match self.state {
-            OperationState::Failed | OperationState::Aborted => VerdictLevel::Error,
-            OperationState::Blocked | OperationState::Paused | OperationState::Incomplete => VerdictLevel::Warning,
-            OperationState::Running => VerdictLevel::Progress,
-            OperationState::Finished | OperationState::Unknown => VerdictLevel::Idle,
-        }
-    }
-
-    pub fn is_open_rollout(&self) -> bool {
-        self.stage.is_some() && self.state != OperationState::Aborted
     }
 }

@@ -6,10 +6,16 @@ use serde::{Deserialize, Serialize};
 use shared::format::printable;
 use utoipa::ToSchema;
 
+use crate::wire::operation::OperationId;
+
 /// A version has failed in one machine's turn, so the others get none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Halt {
     pub version: u64,
+    /// The operation that has published the version, if that is open or has failed.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub operation: Option<OperationId>,
     /// Name of the machine on which it failed.
     pub machine: String,
     pub remedy: HaltRemedy,
@@ -29,6 +35,11 @@ pub enum HaltRemedy {
 }
 
 impl Halt {
+    /// Returns the value of `rollback --from` that leaves the version.
+    pub fn change(&self) -> String {
+        self.operation.map_or_else(|| self.version.to_string(), String::from)
+    }
+
     /// Explains the halt, given the commands with which the reader can roll the name back and hold the machine.
     pub fn describe(&self, rollback: impl Display, hold: impl Display) -> String {
         let Self { version, machine, remedy, .. } = self;

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use crate::wire::condition_code::ConditionCode;
 use crate::wire::deploy_report::Definition;
 use crate::wire::deploy_status::Disk;
+use crate::wire::operation::OperationId;
 use crate::wire::order::DrainOut;
 use crate::wire::service::ServiceOut;
 use crate::wire::turn::HoldOut;
@@ -102,4 +103,14 @@ impl MachineOut {
     pub fn has_condition(&self, wanted: ConditionCode) -> bool {
         self.conditions.iter().any(|condition| condition.name == wanted.code())
     }
+}
+
+/// Response to a drain, a hold, or the end of either.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OrderedMachine {
+    #[serde(flatten)]
+    pub machine: MachineOut,
+    /// The ID of the operation. `null` after the end of a hold that did not exist.
+    #[schema(value_type = Option<String>)]
+    pub operation: Option<OperationId>,
 }

@@ -5,6 +5,8 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shared::ids::{PeerId, Version};
 
+use crate::wire::operation::{OperationId, OperationKind, OperationOutcome};
+
 /// The body of one request to a receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notification {
@@ -27,10 +29,22 @@ pub struct Notification {
     /// The number of all such machines.
     pub machine_count: usize,
     pub reason: Option<String>,
+    /// Omitted unless the event is `operation`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<NotifiedOperation>,
     /// The name's page in the dashboard.
     pub url: String,
     /// One line for a chat.
     pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NotifiedOperation {
+    pub id: Option<OperationId>,
+    pub kind: OperationKind,
+    /// `open` if only absent machines remain.
+    pub outcome: OperationOutcome,
+    pub now: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +65,8 @@ pub enum NotifyEvent {
     MachinesOffline,
     /// Machines that were announced as offline are back.
     MachinesOnline,
+    /// The result of a rollback, a discard, a restart, or a push with `--now`.
+    Operation,
 }
 
 /// The messages that have yet to be delivered, as they are stored. Times are Unix milliseconds.

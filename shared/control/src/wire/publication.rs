@@ -5,6 +5,7 @@ use shared::wire::rest::FileOut;
 use utoipa::ToSchema;
 
 use crate::wire::delivery::DeliveryOut;
+use crate::wire::operation::OperationId;
 use crate::wire::rollout::StagesOut;
 
 /// Response to `PUT /names/{name}` and `POST /files/{id}/rollback`.
@@ -14,6 +15,10 @@ pub struct PublishOut {
     pub file: FileOut,
     /// Whether a version was created. `false` if the latest version already had this content.
     pub changed: bool,
+    /// The ID of the operation that the request has begun or joined. Omitted unless a machine deploys the name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub operation: Option<OperationId>,
     /// The rollout that has begun instead of a version. The other fields then describe the version that its candidate
     /// would become.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,7 +35,7 @@ pub struct PublishOut {
 pub struct PushReport {
     #[serde(flatten)]
     pub published: PublishOut,
-    /// The delivery at the end of `--wait`.
+    /// The delivery at the end of the wait.
     pub wait: Option<DeliveryOut>,
 }
 

@@ -51,7 +51,7 @@ pub struct AbortedOut {
 }
 
 /// Body of `POST /files/{id}/promote`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PromoteIn {
     /// Your name under which to publish the content.
@@ -60,6 +60,12 @@ pub struct PromoteIn {
     pub version: Option<u64>,
     /// Defaults to the message of that version.
     pub message: Option<String>,
+    /// Publish the content although a rollback has withdrawn it from the target.
+    #[serde(default)]
+    pub again: bool,
+    /// Let an empty file replace a deployed one.
+    #[serde(default)]
+    pub allow_empty: bool,
 }
 
 /// The differences between two versions.

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 use shared::format::printable;
 use utoipa::ToSchema;
 
+use crate::wire::facts::with_message;
+use crate::wire::operation::OperationId;
 use crate::wire::set::Companion;
 
 /// Response to `GET /files/{id}/rollback`.
@@ -20,26 +22,46 @@ pub struct RollbackPlan {
     pub to: u64,
     /// What speaks against `to`, as a phrase that follows its number.
     pub objection: Option<String>,
-    /// The earlier rollback that has replaced `to`, if one has.
-    pub withdrawn_by: Option<u64>,
-    /// The newest five versions that a default rollback passes over.
+    /// The message with which the content of `to` was published.
+    pub message: Option<String>,
+    /// In a join, the earlier rollback or discard. `null` unless a machine deploys the name.
+    #[schema(value_type = Option<String>)]
+    pub operation: Option<OperationId>,
+    /// Whether that has finished, so that there is nothing to hurry.
+    #[serde(default)]
+    pub finished: bool,
+    /// The newest five versions above the last good one.
     pub skipped: Vec<SkippedVersion>,
     /// Whether a good version exists below the latest. Only a discard or a join sets it.
     pub can_go_further: bool,
+    /// The way to that version.
+    pub further: Option<Further>,
     /// The other names of a set, which return too. In a join, `to` is the version that the rollback has published.
     pub with: Vec<RollbackMember>,
     /// The declared services that deploy the name.
     pub services: Vec<String>,
 }
 
+/// A rollback that leaves the latest version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Further {
+    /// The last good version.
+    pub to: u64,
+    /// If that is the previous one, the operation that has published the latest. Unlike `to`, it keeps a set together.
+    #[schema(value_type = Option<String>)]
+    pub from: Option<OperationId>,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RollbackAction {
-    /// Publish the content of `to` as a new version.
+    /// Publish the content of `to` as a new version. If `to` is the latest, retry it where it has failed.
     Publish,
+    /// Something speaks against the previous version, so the operator must choose. `to` is the last good one.
+    Choose,
     /// Discard the candidate `from`. The latest version stays.
     Discard,
-    /// An earlier rollback or discard does this already. A request with `now` hurries it.
+    /// An earlier rollback or discard does this already, or has done it. A request with `now` hurries it.
     Join,
     /// `from` was rolled back, and the name has changed again since.
     Past,
@@ -47,6 +69,9 @@ pub enum RollbackAction {
     NoEarlierVersion,
     /// Something speaks against every earlier version.
     NoGoodVersion,
+    /// Several contents have had the number `from`. `operation` is the one that is current, if any is.
+    Ambiguous,
+
     /// `from` does not exist, a push has replaced it or is doing so, or its content was published again. Actions that a later server adds are read as this one.
     #[default]
     #[serde(other)]
@@ -58,6 +83,9 @@ pub struct SkippedVersion {
     pub version: u64,
     /// A phrase that follows its number.
     pub objection: String,
+    /// Whether its content is gone, so that it is no choice.
+    #[serde(default)]
+    pub pruned: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -71,12 +99,12 @@ pub struct RollbackMember {
 impl RollbackPlan {
     /// Returns the `version` of the request that carries it out.
     pub fn version(&self) -> u64 {
-        if self.action == RollbackAction::Publish { self.to } else { self.latest }
+        if matches!(self.action, RollbackAction::Publish | RollbackAction::Choose) { self.to } else { self.latest }
     }
 
-    /// Returns whether the target may not be the one that the operator means.
-    pub fn is_doubtful(&self) -> bool {
-        self.withdrawn_by.is_some() || !self.skipped.is_empty()
+    /// Returns `to` with its message, such as `v3 "fix the cart"`.
+    pub fn target(&self) -> String {
+        with_message(format!("v{}", self.to), self.message.as_deref())
     }
 
     /// Says what speaks against the plan, in lower case and without full stops.
@@ -84,8 +112,7 @@ impl RollbackPlan {
         let to = self.to;
         let skipped = self.skipped.iter().map(|it| format!("skipping v{}, which {}", it.version, it.objection));
         let objection = self.objection.iter().map(|objection| format!("v{to} {objection}"));
-        let withdrawn = self.withdrawn_by.map(|by| format!("v{to} was rolled back by v{by}, and this restores it"));
-        skipped.chain(objection).chain(withdrawn).map(|text| printable(&text)).collect()
+        skipped.chain(objection).map(|text| printable(&text)).collect()
     }
 }
 

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use crate::wire::facts::{FleetFacts, MachineFacts};
 use crate::wire::machine::RunningOut;
+use crate::wire::operation::OperationId;
 use crate::wire::verdict::{Verdict, VerdictState};
 use crate::wire::wait::Wait;
 
@@ -22,6 +23,10 @@ pub struct ServiceStatus {
     pub names: Vec<ServiceName>,
     /// When an operator last ordered a restart (RFC 3339).
     pub restarted_at: Option<String>,
+    /// The ID of that restart.
+    #[serde(default)]
+    #[schema(value_type = Option<String>)]
+    pub operation: Option<OperationId>,
     /// Omitted if all its machines deploy the same names, and in `GET /services`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<ServiceGroup>,
@@ -76,16 +81,7 @@ pub struct ServiceMachine {
     pub detail: Option<String>,
     /// Why it gets no turn, while it waits for one.
     pub wait: Option<Wait>,
-    /// Its part in the latest restart. `null` if there has been none, or the machine is held or has nothing to reload.
-    pub restart: Option<RestartState>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum RestartState {
-    Waiting,
-    Restarting,
-    /// It has restarted and is unhealthy, or its `drain` fails.
-    Failed,
-    Done,
+    /// Its part in the latest restart: `waiting`, `restarting`, `failed` or `done`. `null` if there has been none, or the
+    /// machine is held or has nothing to reload.
+    pub restart: Option<String>,
 }

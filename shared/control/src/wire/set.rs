@@ -36,6 +36,12 @@ pub struct SetIn {
     /// Bypass the stages. Each machine still takes the whole set in one restart.
     #[serde(default)]
     pub now: bool,
+    /// Publish the set although a rollback has withdrawn all its new contents.
+    #[serde(default)]
+    pub again: bool,
+    /// Let a file replace a directory, or a directory a file.
+    #[serde(default)]
+    pub allow_kind_change: bool,
 }
 
 /// An upload that awaits its set. It is the response to `PUT /names/{name}?for_set=true`.

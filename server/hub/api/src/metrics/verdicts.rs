@@ -74,7 +74,7 @@ impl Tally {
         loop {
             let (batch, last) = state.store.releases(FileScope::All, after, BATCH).await?;
             for release in batch {
-                let verdict = fleet.release(&release, Listed::Worst).verdict;
+                let verdict = fleet.release(&release, &[], Listed::Worst).verdict;
                 // An aborted rollout can outlast the name's last machine.
                 if !verdict.counts.is_empty() {
                     *tally.names.entry(verdict.state).or_default() += 1;
@@ -91,7 +91,7 @@ impl Tally {
             let part =
                 |name: QualifiedName| ServicePart { release: deployed.remove(&name.key()), name, is_visible: false };
             let parts: Vec<_> = names.into_iter().map(part).collect();
-            let status = fleet.service(&service, &parts, ServiceDetail::Summary);
+            let status = fleet.service(&service, &parts, &[], ServiceDetail::Summary);
             *tally.services.entry(status.verdict.state).or_default() += 1;
             // A name can belong to several services.
             deployed.extend(parts.into_iter().filter_map(|part| Some((part.name.key(), part.release?))));

@@ -14,6 +14,7 @@ use axum::Extension;
 use axum::http::{Method, StatusCode};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::set::Companion;
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_storage::accounts::SignedIn;
@@ -40,6 +41,7 @@ pub(crate) struct AuditEntry {
     /// The other user for whom the request acted, or tried to act.
     pub(crate) acted_for: Option<UserId>,
     pub(crate) subject: Option<Subject>,
+    pub(crate) ordered: Ordered,
     pub(crate) from: Option<IpAddr>,
     pub(crate) method: Method,
     pub(crate) path: String,
@@ -55,6 +57,14 @@ pub(crate) struct Subject {
     stages: Option<&'static str>,
     /// The other members of its set.
     pub(crate) with: Vec<Companion>,
+    pub(crate) is_now: bool,
+}
+
+/// Response extension with the operation that a request has begun or joined, and whether it had `--now`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Ordered {
+    pub(crate) operation: Option<OperationId>,
+    pub(crate) is_now: bool,
 }
 
 impl Subject {
@@ -63,7 +73,7 @@ impl Subject {
     }
 
     pub(crate) fn with_stages(file: &FileRecord, stages: Option<&'static str>) -> Extension<Self> {
-        Extension(Self { name: file.name.clone(), version: file.version, stages, with: Vec::new() })
+        Extension(Self { name: file.name.clone(), version: file.version, stages, with: Vec::new(), is_now: false })
     }
 }
 
@@ -79,7 +89,7 @@ impl AuditEntry {
     }
 
     fn line(&self) -> String {
-        let Self { identity, acted_for, subject, from, method, path, status } = self;
+        let Self { identity, acted_for, subject, ordered, from, method, path, status } = self;
         let actor = identity.as_ref().map(|identity| &identity.user);
         let mut line = json!({
             "at": clock::rfc3339(clock::now_ms()),
@@ -93,6 +103,8 @@ impl AuditEntry {
             "name": subject.as_ref().map(|subject| &subject.name),
             "version": subject.as_ref().map(|subject| subject.version),
             "stages": subject.as_ref().and_then(|subject| subject.stages),
+            "operation": ordered.operation,
+            "now": ordered.is_now,
         });
         if let Some((subject, fields)) = subject.as_ref().filter(|it| !it.with.is_empty()).zip(line.as_object_mut()) {
             fields.insert("with".to_owned(), json!(subject.with));

@@ -15,6 +15,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, Response, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect};
+use grapevine_control::rollout::record::Asker;
 use grapevine_control::wire::releases::{self, Note};
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_sqlite::DbError;
@@ -52,7 +53,7 @@ enum Permission {
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 62] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 64] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/checksums/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
@@ -91,6 +92,8 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 62] = [
     ("/names", Permission::Read, Permission::WriteFiles),
     ("/names/{*name}", Permission::Read, Permission::WriteFiles),
     ("/notifications/test", Permission::Admin, Permission::Admin),
+    ("/operations", Permission::Read, Permission::Admin),
+    ("/operations/{id}", Permission::Read, Permission::Admin),
     ("/peers", Permission::Read, Permission::Admin),
     ("/peers/{id}", Permission::Read, Permission::Admin),
     ("/peers/{id}/actions", Permission::Read, Permission::Admin),
@@ -326,6 +329,7 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
     let entry = AuditEntry {
         acted_for: actor.as_ref().and_then(|actor| actor.acts_for.clone()),
         identity: actor.map(|actor| actor.identity),
+        ordered: response.extensions_mut().remove().unwrap_or_default(),
         subject: response.extensions_mut().remove(),
         from,
         method,
@@ -417,6 +421,27 @@ impl<S: Sync> FromRequestParts<S> for Publisher {
         match parts.extensions.get::<Self>() {
             Some(publisher) => Ok(publisher.clone()),
             None => Ok(Self(Caller::from_request_parts(parts, state).await?.0)),
+        }
+    }
+}
+
+/// Extractor for the user who sent a request that needs none, unless the server has accounts.
+#[derive(Debug, Clone)]
+pub(crate) struct Sender(Option<UserId>);
+
+impl Sender {
+    pub(crate) fn asks(self, is_now: bool) -> Asker {
+        Asker { user: self.0.map(|user| user.to_string()), message: None, is_now }
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Sender {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
+        match Publisher::from_request_parts(parts, state).await {
+            Err(ApiError::MissingUser) => Ok(Self(None)),
+            publisher => Ok(Self(Some(publisher?.0))),
         }
     }
 }

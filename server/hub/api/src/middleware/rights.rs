@@ -31,14 +31,23 @@ impl Rights {
             && self.token.includes(&name.owner, name.name.as_str())
     }
 
+    pub(crate) fn sees_everything(&self) -> bool {
+        sees_all_files(self.identity.as_ref()) && !self.token.is_limited()
+    }
+
+    /// `name` is `OWNER/NAME`.
+    pub(crate) fn may_see_named(&self, name: &str) -> bool {
+        name.parse().is_ok_and(|name| self.may_see(&name))
+    }
+
     /// Removes the members of its set that the caller may not see.
     pub(crate) fn redact(&self, note: &mut Note) {
-        note.with.retain(|other| other.name.parse().is_ok_and(|name| self.may_see(&name)));
+        note.with.retain(|other| self.may_see_named(&other.name));
     }
 
     pub(crate) fn redact_groups(&self, groups: &mut [ServiceGroup]) {
         for group in groups {
-            group.names.retain(|name| name.parse().is_ok_and(|name| self.may_see(&name)));
+            group.names.retain(|name| self.may_see_named(name));
         }
     }
 

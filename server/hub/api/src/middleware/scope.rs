@@ -47,7 +47,7 @@ impl Rule {
                 "GET",
                 "/commits/{key}" | "/demo/{machine}" | "/names" | "/releases" | "/rollouts" | "/events" | "/ws"
                 | "/machines" | "/machines/{id}" | "/peers" | "/peers/{id}" | "/topology" | "/faults" | "/health"
-                | "/me" | "/metrics" | "/ready" | "/services" | "/services/{name}",
+                | "/me" | "/metrics" | "/operations" | "/operations/{id}" | "/ready" | "/services" | "/services/{name}",
             ) => Self::Handler,
             _ => return None,
         })

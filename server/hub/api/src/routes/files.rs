@@ -10,7 +10,7 @@ use grapevine_base::unicode::nfc;
 use grapevine_control::output::Quotes;
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_fleet::Fleet;
-use grapevine_storage::store::commit::{Effect, Outcome, Request, Staging, Target};
+use grapevine_storage::store::commit::{Allowances, Effect, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ use crate::error::ApiError;
 use crate::extract::multipart;
 use crate::extract::path::{Path, Query};
 use crate::headers::{idempotency, pagination, preconditions};
-use crate::middleware::audit::Subject;
+use crate::middleware::audit::{Ordered, Subject};
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::{AppState, etag, file_cursor, file_id, publishing, rollout_view};
@@ -68,7 +68,7 @@ pub(crate) struct ListQuery {
             headers(("location" = String, description = "The file's path"), ("etag" = String, description = "`\"1\"`"),
                 ("idempotency-replayed" = String, description = "`true` if an earlier request created the file"))),
         (status = 400, description = "Malformed or partial body, digest mismatch, or invalid idempotency key"),
-        (status = 409, description = "An upload with this idempotency key is in progress"),
+        (status = 409, description = "Machines deploy another file with this name, or an upload with this idempotency key is in progress"),
         (status = 410, description = "The file created with this idempotency key has been deleted"),
         (status = 413, description = "The file is larger than allowed"),
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
@@ -130,7 +130,17 @@ pub(crate) async fn list(
 /// Query parameters for replacing a file.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
+#[expect(clippy::struct_excessive_bools, reason = "independent parameters")]
 pub(crate) struct ReplaceQuery {
+    /// Publish the content although a rollback has withdrawn it.
+    #[serde(default)]
+    again: bool,
+    /// Let an empty file replace a deployed one.
+    #[serde(default)]
+    allow_empty: bool,
+    /// Let a file replace a deployed directory.
+    #[serde(default)]
+    allow_kind_change: bool,
     /// Bypass the stages of the file's policy.
     #[serde(default)]
     now: bool,
@@ -157,12 +167,13 @@ pub(crate) struct ReplaceQuery {
             headers(("location" = String, description = "The rollout's path"))),
         (status = 400, description = "Malformed or partial body, or digest mismatch"),
         (status = 403, description = "Only the owner may replace the file"),
-        (status = 409, description = "No online machine could try the content, the rename would bypass a policy or readers, \
+        (status = 409, description = "The content was withdrawn or would replace a deployed directory, no online machine could try it, \
+            the rename would bypass a policy or readers or give a deployed name a second file, \
             or the idempotency key is in use"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 413, description = "The file is larger than allowed"),
         (status = 415, description = "The body must be uncompressed multipart/form-data"),
-        (status = 422, description = "The body does not contain exactly one file, or the file name is invalid"),
+        (status = 422, description = "The body does not contain exactly one file, the file name is invalid, or a deployed file would be empty"),
         (status = 428, description = "If-Match is missing"),
         (status = 503, description = "Storage is unavailable, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
@@ -172,7 +183,7 @@ pub(crate) async fn replace(
     Caller(user): Caller,
     (publisher, scope): (Publisher, TokenScope),
     Path(id): Path<String>,
-    Query(ReplaceQuery { now, message }): Query<ReplaceQuery>,
+    Query(ReplaceQuery { again, allow_empty, allow_kind_change, now, message }): Query<ReplaceQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
@@ -181,7 +192,8 @@ pub(crate) async fn replace(
     let file = owned_file(&state, &id, &user).await?;
     let staging = if now { Staging::Bypass } else { Staging::Obey };
     let precondition = preconditions::optional(&headers);
-    let request = Request { precondition, staging, note, ..Request::new(user, Target::File(file.id.clone())) };
+    let allows = Allowances { withdrawn: again, kind_change: allow_kind_change, empty: allow_empty };
+    let request = Request { precondition, staging, note, allows, ..Request::new(user, Target::File(file.id.clone())) };
     publishing::run(state, request, headers, async move |state, request, headers| {
         // Reject the request before reading the body if possible.
         if let Err(refusal) = preconditions::for_write(&headers, &file)
@@ -220,7 +232,8 @@ pub(crate) fn respond<T: Serialize>(
 ) -> Response<Body> {
     let with = others.iter().map(|other| describe_outcome(state, other)).collect();
     let published = PublishOut { with, ..describe_outcome(state, &outcome) };
-    let Outcome { file, effect, is_replayed } = outcome;
+    let Outcome { file, effect, is_replayed, operation } = outcome;
+    let subject = (Extension(Ordered { operation, is_now: subject.is_now }), subject);
 
     let mut headers = HeaderMap::new();
     if is_replayed {
@@ -241,13 +254,13 @@ pub(crate) fn respond<T: Serialize>(
     (status, headers, subject, Json(body(published))).into_response()
 }
 
-fn describe_outcome(state: &AppState, Outcome { file, effect, .. }: &Outcome) -> PublishOut {
+fn describe_outcome(state: &AppState, Outcome { file, effect, operation, .. }: &Outcome) -> PublishOut {
     let mut stages =
         if let Effect::Staged(rollout) = effect { Some(rollout_view::describe(state, rollout)) } else { None };
     // A repeated request can find its rollout aborted, by a command that has quoted another user's artifact.
     Quotes::of(&mut stages).remove();
     let file = if stages.is_some() { describe(file) } else { describe_latest(state.swarm.fleet(), file) };
-    PublishOut { file, changed: *effect != Effect::Unchanged, stages, with: Vec::new() }
+    PublishOut { file, changed: *effect != Effect::Unchanged, operation: *operation, stages, with: Vec::new() }
 }
 
 /// Delete a file

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
+use axum::{Extension, Json};
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::fold;
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::machine::{MachineOut, OrderedMachine};
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::releases;
 use grapevine_control::wire::turn::{Hold, HoldIn, HoldMark};
 use grapevine_fleet::holds::HoldError;
@@ -25,9 +26,12 @@ use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
-use crate::middleware::auth::sees_all_files;
+use crate::middleware::audit::Ordered;
+use crate::middleware::auth::{Sender, sees_all_files};
 use crate::middleware::rights::Rights;
 use crate::routes::peers::peer_id;
+
+type Accepted = (Extension<Ordered>, Json<OrderedMachine>);
 
 /// Query parameters for listing machines.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -148,7 +152,7 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
     params(("id" = String, Path, description = "Peer ID")),
     request_body = HoldIn,
     responses(
-        (status = 200, description = "The machine", body = MachineOut),
+        (status = 200, description = "The machine, with the ID of the operation", body = OrderedMachine),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
         (status = 409, description = "The machine has reported no deployment"),
@@ -157,16 +161,16 @@ pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>
 pub(crate) async fn hold(
     State(state): State<AppState>,
     rights: Rights,
+    sender: Sender,
     Path(id): Path<String>,
     body: Result<JsonBody<HoldIn>, ApiError>,
-) -> Result<Json<MachineOut>, ApiError> {
+) -> Result<Accepted, ApiError> {
     let machine = peer_id(&id)?;
     let message = releases::message(&body?.0.message.unwrap_or_default())
         .map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let user = rights.identity.as_ref().map(|caller| caller.user.to_string());
-    let hold = Hold { mark: HoldMark { at_ms: 0, is_held: true }, user, message };
-    set_hold(&state, machine, hold).await?;
-    detail(State(state), rights, Path(id)).await
+    let hold = Hold { mark: HoldMark { at_ms: 0, is_held: true }, user: sender.asks(false).user, message };
+    let operation = set_hold(&state, machine, hold).await?;
+    accepted(state, rights, id, operation).await
 }
 
 /// End a machine's hold
@@ -175,17 +179,18 @@ pub(crate) async fn hold(
 #[utoipa::path(delete, path = "/machines/{id}/hold", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = MachineOut),
+        (status = 200, description = "The machine, with the ID of the operation", body = OrderedMachine),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
     ))]
 pub(crate) async fn unhold(
     State(state): State<AppState>,
     rights: Rights,
+    sender: Sender,
     Path(id): Path<String>,
-) -> Result<Json<MachineOut>, ApiError> {
-    set_hold(&state, peer_id(&id)?, Hold::default()).await?;
-    detail(State(state), rights, Path(id)).await
+) -> Result<Accepted, ApiError> {
+    let operation = set_hold(&state, peer_id(&id)?, Hold { user: sender.asks(false).user, ..Hold::default() }).await?;
+    accepted(state, rights, id, operation).await
 }
 
 /// Drain a machine
@@ -195,7 +200,7 @@ pub(crate) async fn unhold(
 #[utoipa::path(put, path = "/machines/{id}/drain", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = MachineOut),
+        (status = 200, description = "The machine, with the ID of the operation", body = OrderedMachine),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
         (status = 409, description = "The machine has reported no deployment, or is held"),
@@ -203,9 +208,10 @@ pub(crate) async fn unhold(
 pub(crate) async fn drain(
     State(state): State<AppState>,
     rights: Rights,
+    sender: Sender,
     Path(id): Path<String>,
-) -> Result<Json<MachineOut>, ApiError> {
-    set_drain(state, rights, id, true).await
+) -> Result<Accepted, ApiError> {
+    set_drain(state, (rights, sender), id, true).await
 }
 
 /// Undrain a machine
@@ -214,35 +220,43 @@ pub(crate) async fn drain(
 #[utoipa::path(delete, path = "/machines/{id}/drain", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
-        (status = 200, description = "The machine", body = MachineOut),
+        (status = 200, description = "The machine, with the ID of the operation", body = OrderedMachine),
         (status = 403, description = "Requires the admin role, or cross-origin request rejected"),
         (status = 404, description = "Machine not found"),
     ))]
 pub(crate) async fn undrain(
     State(state): State<AppState>,
     rights: Rights,
+    sender: Sender,
     Path(id): Path<String>,
-) -> Result<Json<MachineOut>, ApiError> {
-    set_drain(state, rights, id, false).await
+) -> Result<Accepted, ApiError> {
+    set_drain(state, (rights, sender), id, false).await
 }
 
 async fn set_drain(
     state: AppState,
-    rights: Rights,
+    (rights, sender): (Rights, Sender),
     id: String,
     is_drained: bool,
-) -> Result<Json<MachineOut>, ApiError> {
+) -> Result<Accepted, ApiError> {
     let machine = peer_id(&id)?;
-    let user = rights.identity.as_ref().map(|caller| caller.user.to_string());
     let own = state.clone();
-    state
-        .tasks
-        .spawn(async move { own.swarm.fleet().set_drain(&own.store, machine, is_drained, user).await })
-        .await??;
-    detail(State(state), rights, Path(id)).await
+    let order = async move { own.swarm.fleet().set_drain(&own.store, machine, is_drained, sender.asks(false)).await };
+    let operation = state.tasks.spawn(order).await??;
+    accepted(state, rights, id, Some(operation)).await
 }
 
-async fn set_hold(state: &AppState, machine: PeerId, hold: Hold) -> Result<(), ApiError> {
+async fn accepted(
+    state: AppState,
+    rights: Rights,
+    id: String,
+    operation: Option<OperationId>,
+) -> Result<Accepted, ApiError> {
+    let Json(machine) = detail(State(state), rights, Path(id)).await?;
+    Ok((Extension(Ordered { operation, is_now: false }), Json(OrderedMachine { machine, operation })))
+}
+
+async fn set_hold(state: &AppState, machine: PeerId, hold: Hold) -> Result<Option<OperationId>, ApiError> {
     let fleet = state.swarm.fleet().clone();
     let store = state.store.clone();
     state.tasks.spawn(async move { fleet.set_hold(&store, machine, hold).await }).await?.map_err(|error| match error {

@@ -18,7 +18,7 @@ use grapevine_control::wire::set::MemberIn;
 use grapevine_fleet::uploads::Announcement;
 use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
 use grapevine_storage::store::NewContent;
-use grapevine_storage::store::commit::{Request, Staging, Target};
+use grapevine_storage::store::commit::{Allowances, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
 use grapevine_storage::store::readers::Readers;
@@ -58,6 +58,12 @@ pub(crate) struct PublishQuery {
     /// Accept an empty file or directory.
     #[serde(default)]
     allow_empty: bool,
+    /// Let a file replace a deployed directory, or a directory a deployed file.
+    #[serde(default)]
+    allow_kind_change: bool,
+    /// Publish the content although a rollback has withdrawn it.
+    #[serde(default)]
+    again: bool,
     /// Bypass the stages of the name's policy.
     #[serde(default)]
     now: bool,
@@ -84,6 +90,9 @@ pub(crate) struct PublishQuery {
 pub(crate) struct CheckQuery {
     /// As for the upload.
     #[serde(default)]
+    again: bool,
+    /// As for the upload.
+    #[serde(default)]
     now: bool,
     /// As for the upload.
     message: Option<String>,
@@ -108,8 +117,12 @@ enum PublishOrDiff {
 /// Publish a file or directory under a name
 ///
 /// Creates the name or adds a version. The body is the raw content, as sent by `curl -T`. Content identical to the
-/// latest version creates no version, and makes machines retry it or repair their release. A directory archive is
-/// validated.
+/// latest version creates no version, and makes machines retry it or repair their release.
+///
+/// A directory is a tar archive that starts with the PAX global header `comment=grapevine-directory-1`, and lists its
+/// directories, files and symlinks depth-first, with siblings sorted bytewise. GNU tar writes one with
+/// `tar -c --sort=name --format=pax --hard-dereference --pax-option=comment=grapevine-directory-1 -C DIR .`. The server
+/// validates it, and machines unpack it. Any other archive is a plain file.
 #[utoipa::path(put, path = "/names/{*name}", tag = "names", security(("user" = [])),
     params(("name" = String, Path, description = "The name, which may contain slashes"), PublishQuery,
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`"),
@@ -131,7 +144,8 @@ enum PublishOrDiff {
             headers(("location" = String, description = "The rollout's path"))),
         (status = 204, description = "The request was a further lane of an upload, whose lane 0 gets the result"),
         (status = 400, description = "Partial body, or digest mismatch"),
-        (status = 409, description = "The peers have this name from another server, a new name spells another artifact's `OWNER/NAME`, a delta refers to an unknown chunk, no \
+        (status = 409, description = "The content was withdrawn, only one of it and the deployed version is a directory, \
+            the peers have this name from another server, a new name spells another artifact's `OWNER/NAME`, a delta refers to an unknown chunk, no \
             online machine could try a candidate, the name cannot get these readers, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
         (status = 412, description = "Precondition failed, or `If-Match` met the open rollout of other content"),
@@ -183,10 +197,10 @@ pub(crate) async fn check(
     Caller(user): Caller,
     sender: (Publisher, TokenScope),
     Path(name): Path<String>,
-    Query(CheckQuery { now, message, supersedes, readers, content_hash }): Query<CheckQuery>,
+    Query(CheckQuery { again, now, message, supersedes, readers, content_hash }): Query<CheckQuery>,
     headers: HeaderMap,
 ) -> Result<StatusCode, ApiError> {
-    let query = PublishQuery { now, message, supersedes, readers, ..PublishQuery::default() };
+    let query = PublishQuery { again, now, message, supersedes, readers, ..PublishQuery::default() };
     let request = parse_request(&state, &qualify(user, &name)?, sender, &query, &headers)?;
     let hash = content_hash.as_deref().map(str::parse).transpose()?;
     let tasks = state.tasks.clone();
@@ -223,6 +237,9 @@ fn parse_request(
         note: publisher.note(query.message.as_deref())?,
         promotes: None,
         key: None,
+        is_deployed: false,
+        is_name_deployed: false,
+        allows: Allowances { withdrawn: query.again, kind_change: query.allow_kind_change, empty: query.allow_empty },
     })
 }
 

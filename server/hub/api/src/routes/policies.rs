@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::header::IF_NONE_MATCH;
 use axum::http::{HeaderMap, Response, StatusCode};
 use axum::response::IntoResponse as _;
+use axum::{Extension, Json};
 use grapevine_base::clock;
 use grapevine_control::rollout::gate::Coordination;
 use grapevine_control::wire::policy::Policy;
@@ -21,8 +21,8 @@ use crate::error::ApiError;
 use crate::etag::{self, Tags};
 use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
-use crate::middleware::audit::Subject;
-use crate::middleware::auth::{Caller, Publisher, StatusScope};
+use crate::middleware::audit::{Ordered, Subject};
+use crate::middleware::auth::{Caller, Publisher, Sender, StatusScope};
 use crate::middleware::rights::Rights;
 use crate::routes::deliveries::parse_wait;
 use crate::routes::files::{owned_file, run_to_completion};
@@ -63,12 +63,13 @@ pub(crate) async fn get_policy(
 pub(crate) async fn set_policy(
     State(state): State<AppState>,
     Caller(user): Caller,
+    sender: Sender,
     Path(id): Path<String>,
     body: Result<JsonBody<Policy>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
     let policy = body?.0.validated().map_err(|error| ApiError::Invalid(error.to_string()))?;
-    let file = state.store.set_policy(id, user, Some(policy.clone())).await?;
+    let file = state.store.set_policy(id, user, Some(policy.clone()), sender.asks(false)).await?;
     state.swarm.fleet().wake_rollouts();
     Ok((Subject::of(&file), Json(policy)).into_response())
 }
@@ -85,9 +86,10 @@ pub(crate) async fn set_policy(
 pub(crate) async fn clear_policy(
     State(state): State<AppState>,
     Caller(user): Caller,
+    sender: Sender,
     Path(id): Path<String>,
 ) -> Result<Response<Body>, ApiError> {
-    let file = state.store.set_policy(file_id(&id)?, user, None).await?;
+    let file = state.store.set_policy(file_id(&id)?, user, None, sender.asks(false)).await?;
     state.swarm.fleet().wake_rollouts();
     Ok((StatusCode::NO_CONTENT, Subject::of(&file)).into_response())
 }
@@ -122,11 +124,12 @@ pub(crate) async fn get_named(
 pub(crate) async fn set_named(
     State(state): State<AppState>,
     Caller(user): Caller,
+    sender: Sender,
     Path(name): Path<String>,
     body: Result<JsonBody<Policy>, ApiError>,
 ) -> Result<Json<Policy>, ApiError> {
     let policy = body?.0.validated().map_err(|error| ApiError::Invalid(error.to_string()))?;
-    state.store.set_named_policy(qualify(user, &name)?, Some(policy.clone())).await?;
+    state.store.set_named_policy(qualify(user, &name)?, Some(policy.clone()), sender.asks(false)).await?;
     state.swarm.fleet().wake_rollouts();
     Ok(Json(policy))
 }
@@ -142,9 +145,10 @@ pub(crate) async fn set_named(
 pub(crate) async fn clear_named(
     State(state): State<AppState>,
     Caller(user): Caller,
+    sender: Sender,
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    state.store.set_named_policy(qualify(user, &name)?, None).await?;
+    state.store.set_named_policy(qualify(user, &name)?, None, sender.asks(false)).await?;
     state.swarm.fleet().wake_rollouts();
     Ok(StatusCode::NO_CONTENT)
 }
@@ -302,5 +306,5 @@ pub(crate) async fn control(
         return Err(not_open());
     }
     let stages = rights.about_file(&state, &file, rollout_view::describe(&state, &rollout)).await?;
-    Ok((Subject::of(&file), Json(stages)).into_response())
+    Ok((Subject::of(&file), Extension(Ordered { operation: None, is_now: now }), Json(stages)).into_response())
 }

@@ -9,7 +9,7 @@ use grapevine_base::names::{QualifiedName, name_key};
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_control::wire::releases::{Note, Origin, PromoteIn};
 use grapevine_storage::store::NewContent;
-use grapevine_storage::store::commit::{Request, Target};
+use grapevine_storage::store::commit::{Allowances, Request, Target};
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::{Precondition, Versions};
@@ -50,7 +50,7 @@ use crate::{AppState, file_id, memory, publishing};
         (status = 202, description = "The target has a policy, and a staged rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
-        (status = 409, description = "The version's content was pruned, only one of the two is a directory, no online \
+        (status = 409, description = "The version's content was pruned or has been withdrawn from the target, only one of the two is a directory, no online \
             machine could try a candidate, more machines could read the target, or without `version`, the source has \
             failed everywhere or has an open or aborted rollout"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
@@ -72,13 +72,15 @@ pub(crate) async fn promote(
     body: Result<JsonBody<PromoteIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
-    let PromoteIn { target, version, message } = body?.0;
+    let PromoteIn { target, version, message, again, allow_empty } = body?.0;
     let name = QualifiedName { owner: user.clone(), name: target.parse()? };
     scope.require(name.name.as_str())?;
     let note = publisher.note(message.as_deref())?;
     let version = version.map(Version::try_from).transpose()?;
     let target = Target::Name { name: name.name.clone(), may_create: true };
-    let request = Request { note, if_changed_at, promotes: Some((id.clone(), version)), ..Request::new(user, target) };
+    let allows = Allowances { withdrawn: again, kind_change: false, empty: allow_empty };
+    let request =
+        Request { note, if_changed_at, allows, promotes: Some((id.clone(), version)), ..Request::new(user, target) };
     publishing::run(state, request, headers, async move |state, request, _headers| {
         if let Some(outcome) = state.store.replay_promotion(&request).await? {
             let subject = Subject::of(&outcome.file);
@@ -108,9 +110,9 @@ async fn publish(
         Ok(_) | Err(StoreError::NotFound) => {}
         Err(error) => return Err(error.into()),
     }
-    let inherited = state.store.notes(source.id.clone(), source.version..=source.version).await?.pop_first();
+    let inherited = state.store.message_of(source.id.clone(), source.version).await?;
     request.note = Note {
-        message: request.note.message.or_else(|| inherited?.1.note.message),
+        message: request.note.message.or(inherited),
         origin: Some(Origin::Promotion {
             name: format!("{}/{}", source.owner, source.name),
             version: source.version.0,
@@ -164,6 +166,8 @@ pub(crate) async fn retry(
     let request = Request {
         precondition: Precondition { these: Versions::OneOf(vec![latest.version]), ..Precondition::ANY },
         supersedes: candidate.content,
+        // The push of the candidate has passed these safeguards, or overridden them.
+        allows: Allowances { withdrawn: true, kind_change: true, empty: true },
         if_changed_at,
         note: Note { publisher: Some(publisher.0.to_string()), ..note },
         ..Request::new(user, Target::File(latest.id))

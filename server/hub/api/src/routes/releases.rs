@@ -5,6 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
+use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;
@@ -58,10 +59,11 @@ pub(crate) async fn list(
     let mut after = file_cursor(after.as_deref())?;
     let mut releases = Vec::new();
     state.swarm.fleet().record_deployments().await;
+    let orders = state.store.current_orders().await?;
     while releases.len() <= page_size {
         let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
         for release in batch.into_iter().filter(|release| rights.token.has(&release.latest)) {
-            let release = describe(&state, &rights, release, only.map_or(Listed::Worst, Listed::Only)).await?;
+            let release = describe(&state, &rights, release, &orders, only.map_or(Listed::Worst, Listed::Only)).await?;
             if only.map_or(release.is_deployed(), |_| !release.machines.is_empty()) {
                 releases.push(release);
             }
@@ -91,18 +93,42 @@ pub(crate) async fn get(
     rights: Rights,
     Path(id): Path<String>,
 ) -> Result<Json<ReleaseOut>, ApiError> {
-    Ok(Json(describe(&state, &rights, state.store.release(scope, file_id(&id)?).await?, Listed::All).await?))
+    let release = state.store.release(scope, file_id(&id)?).await?;
+    let orders = state.store.current_orders().await?;
+    Ok(Json(describe(&state, &rights, release, &orders, Listed::All).await?))
 }
 
-async fn describe(state: &AppState, rights: &Rights, release: Release, listed: Listed) -> Result<ReleaseOut, ApiError> {
-    let Listing { mut verdict, mut facts, counts, drifted, unstarted, halted, held, mut groups, declared, machines } =
-        state.swarm.fleet().release(&release, listed);
+/// Leaves out the other artifacts that the caller may not see.
+pub(super) fn listing(
+    state: &AppState,
+    rights: &Rights,
+    release: &Release,
+    orders: &[Record],
+    listed: Listed,
+) -> Listing {
+    let mut listing = state.swarm.fleet().release(release, orders, listed);
+    rights.redact_groups(&mut listing.groups);
+    listing.verdict.missing.retain(|name| rights.may_see_named(name));
+    listing.facts.missing.clone_from(&listing.verdict.missing);
+    if let Some(operation) = &mut listing.facts.operation {
+        operation.with.retain(|other| rights.may_see_named(&other.name));
+    }
+    listing
+}
+
+async fn describe(
+    state: &AppState,
+    rights: &Rights,
+    release: Release,
+    orders: &[Record],
+    listed: Listed,
+) -> Result<ReleaseOut, ApiError> {
+    let Listing { verdict, facts, counts, drifted, unstarted, halted, held, groups, declared, machines } =
+        listing(state, rights, &release, orders, listed);
     let changed_at = release.changed_at();
     let Release { latest, policy, readers, rollout, mut note, .. } = release;
     rights.redact(&mut note);
-    rights.redact_groups(&mut groups);
-    verdict.missing.retain(|name| name.parse().is_ok_and(|name| rights.may_see(&name)));
-    facts.missing.clone_from(&verdict.missing);
+
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     let effective = policy.as_ref().or(declared.policy.as_ref());
     let release = ReleaseOut {

@@ -8,12 +8,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Response};
 use grapevine_base::names::name_key;
 use grapevine_control::rollout::rollback::{self, Candidate, Facts, Goal};
-use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_storage::store::operations::Topic;
+
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
-use grapevine_control::wire::rollout::{self, Rollout};
-use grapevine_control::wire::wait::WaitReason;
+
 use grapevine_storage::store::commit::{Content, Effect, Request, Staging, Target};
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::releases::Release;
@@ -30,16 +30,17 @@ use crate::middleware::auth::{Caller, Publisher, StatusScope};
 use crate::middleware::rights::Rights;
 use crate::routes::files::respond;
 use crate::routes::policies::{SeenQuery, UndoQuery};
-use crate::routes::{sets, versions};
+use crate::routes::{operations, sets, versions};
 use crate::{AppState, file_id, publishing};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlanQuery {
-    /// The version or candidate to leave. Defaults to the latest change, unless that is an unfinished rollback.
-    from: Option<u64>,
-    /// The version to return to. Defaults to the last good one.
+    /// The ID of the operation to undo, or the number of the version or candidate to leave. Defaults to the latest change,
+    /// unless that is a rollback or a discard.
+    from: Option<String>,
+    /// The version to return to. Defaults to the previous one.
     to: Option<u64>,
 }
 
@@ -74,7 +75,9 @@ pub(crate) async fn plan(
     let mut target = None;
     let goal = match (from, to) {
         (None, None) => Goal::Latest,
-        (Some(from), None) => Goal::From(from),
+        (Some(from), None) => {
+            from.parse().map(Goal::From).or_else(|_| operations::parse_id(&from).map(Goal::FromOperation))?
+        }
         (None, Some(to)) => {
             target = Some(state.store.file_in(scope.clone(), id.clone(), Some(Version::try_from(to)?)).await?.0);
             Goal::To(to)
@@ -83,62 +86,41 @@ pub(crate) async fn plan(
     };
 
     publishing::wait_for_machines(&state).await;
+    state.swarm.fleet().review_operations(&state.store).await;
+
+    // Another rollback may commit at any point. All that follows is about this version, and leaves later ones out.
     let release = state.store.release(scope, id.clone()).await?;
     let latest = &release.latest;
-    let mut history = versions::judged(&state, latest, target.as_slice()).await?;
-    history.retain(|it| it.file.version <= latest.version.0);
-    let rollout = state.store.staged_rollout(id).await?.filter(|it| it.candidate.base == latest.version);
+    let history = versions::judged(&state, latest, target.as_slice()).await?;
+    let records = state.store.releases_of(Topic::named(&latest.owner, &latest.name)).await?;
+    let operations = records.into_iter().map(|record| record.operation.about(id.as_str()));
+    let operations: Vec<_> = operations.filter(|it| it.artifact(id.as_str()).is_some()).collect();
 
-    let candidate = candidate(&release, rollout.as_ref());
+    let rollout = release.rollout.as_ref().or(release.discarded.as_ref());
+    let hash = rollout.and_then(|it| it.candidate.update.content).map(|hash| hash.to_string());
     let facts = Facts {
         history: &history,
-        candidate,
-        is_reverting: candidate == Candidate::Discarded && is_reverting(&state, rollout.as_ref()).await?,
-        is_spreading: is_spreading(&state, latest).await?,
+        operations: &operations,
+        candidate: candidate(&release),
+        candidate_hash: hash.as_deref(),
     };
     let mut plan = rollback::plan(facts, goal);
 
+    plan.message = state.store.message_of(id, Version(plan.to)).await?;
     plan.with = others(&state, &release, &plan).await?;
-    plan.with.retain(|other| other.name.parse().is_ok_and(|name| rights.may_see(&name)));
+    plan.with.retain(|other| rights.may_see_named(&other.name));
     plan.changed_at = Some(release.changed_at());
     plan.services = state.swarm.fleet().declared(name_key(&latest.owner, &latest.name)).names;
     Ok(Json(plan))
 }
 
-fn candidate(release: &Release, stored: Option<&Rollout>) -> Candidate {
+fn candidate(release: &Release) -> Candidate {
     match &release.rollout {
         Some(rollout) if rollout.is_open() => Candidate::Open,
         Some(_) => Candidate::Aborted,
-        None if stored.is_some_and(|it| it.state == rollout::State::Withdrawn) => Candidate::Discarded,
+        None if release.discarded.is_some() => Candidate::Discarded,
         None => Candidate::None,
     }
-}
-
-/// Returns whether a machine has yet to leave the candidate or its set, and no failure keeps it from that.
-async fn is_reverting(state: &AppState, rollout: Option<&Rollout>) -> Result<bool, ApiError> {
-    let mut rollouts = Vec::from_iter(rollout.cloned());
-    for member in rollout.iter().flat_map(|it| &it.set) {
-        let stored = state.store.staged_rollout(member.file.clone()).await?;
-        rollouts.extend(stored.filter(|it| it.set.contains(member) && it.is_undone()));
-    }
-
-    let audiences: Vec<_> = rollouts.iter().map(|rollout| state.swarm.fleet().audience(rollout)).collect();
-    let has_failed = audiences
-        .iter()
-        .any(|it| it.halt.is_some() || it.blocked.as_ref().is_some_and(|wait| wait.reason == WaitReason::Halted));
-    Ok(!has_failed && audiences.iter().any(|it| !it.reverting.is_empty()))
-}
-
-/// Returns whether an expected machine has yet to finish the version or its set. A failure ends that only once no other machine
-/// can make progress: one full disk must not turn a repeated rollback into its opposite.
-async fn is_spreading(state: &AppState, latest: &FileRecord) -> Result<bool, ApiError> {
-    let others = sets::companions(state, latest).await?;
-    let deliver = |file: &FileRecord| state.swarm.fleet().delivery(file, file.version);
-    let deliveries: Vec<_> = others.iter().chain([latest]).map(deliver).collect();
-    let any = |has: fn(&DeliveryOut) -> bool| deliveries.iter().any(has);
-
-    let is_moving = any(|it| it.counts.pending + it.counts.fetching > 0) && !any(|it| it.halt.is_some());
-    Ok(is_moving || (any(|it| it.counts.offline > 0) && !any(|it| it.counts.failed > 0)))
 }
 
 async fn others(state: &AppState, release: &Release, plan: &RollbackPlan) -> Result<Vec<RollbackMember>, ApiError> {
@@ -150,7 +132,7 @@ async fn others(state: &AppState, release: &Release, plan: &RollbackPlan) -> Res
             |it: FileRecord| RollbackMember { name: format!("{}/{}", it.owner, it.name), to: Some(it.version.0) };
         return Ok(sets::companions(state, &release.latest).await?.into_iter().map(member).collect());
     }
-    if plan.action != RollbackAction::Publish {
+    if !matches!(plan.action, RollbackAction::Publish | RollbackAction::Choose) {
         return Ok(Vec::new());
     }
 
@@ -160,7 +142,7 @@ async fn others(state: &AppState, release: &Release, plan: &RollbackPlan) -> Res
 
 /// Roll back to an earlier version
 ///
-/// Publishes the content of a retained version as a new version. Creates none if the latest version has that content,
+/// Publishes the content of a retained version as a new version, and withdraws the content that it replaces. Creates none if the latest version has that content,
 /// so the request is safe to repeat. It ends an open staged rollout. Under a policy, the machines take turns.
 ///
 /// If that undoes a set, its other names return to their versions before it, in the same transaction.
@@ -205,15 +187,19 @@ pub(crate) async fn rollback(
     let precondition = preconditions::optional(&headers);
     let request =
         Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
-    publishing::run(state, request, headers, async move |state, request, _headers| {
+    publishing::run(state, request, headers, async move |state, mut request, _headers| {
         publishing::wait_for_machines(&state).await;
+        request.note.message = state.store.message_of(id.clone(), version).await?;
         if !alone && let Some(response) = sets::roll_back(&state, &rights, &request, id, version).await? {
             return Ok(response);
         }
 
         let committed = publishing::commit(&state, request, Content::Version(version)).await?;
-        if now && !alone && committed.0.effect == Effect::Unchanged {
-            sets::hurry(&state, &rights, &committed.0.file).await?;
+        if !alone && committed.0.effect == Effect::Unchanged {
+            sets::retry_companions(&state, &rights, &committed.0).await?;
+            if now {
+                sets::hurry(&state, &rights, &committed.0.file).await?;
+            }
         }
         Ok(respond(&state, committed, &[], identity))
     })

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
+use axum::{Extension, Json};
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::service_status::ServiceStatus;
 use grapevine_fleet::{ServiceDetail, ServicePart};
 use grapevine_storage::store::error::StoreError;
@@ -18,6 +19,8 @@ use utoipa::IntoParams;
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
+use crate::middleware::audit::Ordered;
+use crate::middleware::auth::Sender;
 use crate::middleware::rights::Rights;
 use crate::{AppState, publishing};
 
@@ -60,9 +63,10 @@ pub(crate) async fn list(
         format!("/services?limit={limit}{}", pagination::parameter("after", Some(last.as_str())))
     });
 
+    let orders = state.store.current_orders().await?;
     let mut services = Vec::new();
     for (service, names) in page {
-        services.push(describe(&state, &rights, &service, names, ServiceDetail::Summary).await?);
+        services.push(describe(&state, &rights, (&service, names), &orders, ServiceDetail::Summary).await?);
     }
     Ok((link, Json(services)).into_response())
 }
@@ -89,12 +93,12 @@ pub(crate) async fn get(
 /// Restart a service
 ///
 /// Its machines drain, reload and return in turns, and the first failure halts the others. Machines that are offline, held
-/// or drained restart when they return. Each request orders another restart, except that `now` hurries an
-/// unfinished one.
+/// or drained restart when they return. Each request orders another restart, except that `now` joins one in
+/// which an online machine is still restarting.
 #[utoipa::path(post, path = "/services/{name}/restart", tag = "services", security((), ("user" = [])),
     params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table"), RestartQuery),
     responses(
-        (status = 202, description = "The restart has been ordered; `restart` shows each machine's progress", body = ServiceStatus),
+        (status = 202, description = "The restart has been ordered; `operation` is its ID", body = ServiceStatus),
         (status = 403, description = "One of its machines has no name that you may publish, or the token does not allow `now`"),
         (status = 404, description = "No machine declares the service, or it has none of your names"),
         (status = 409, description = "The service has no policy or no `reload`"),
@@ -104,7 +108,8 @@ pub(crate) async fn restart(
     rights: Rights,
     Path(service): Path<String>,
     Query(RestartQuery { now }): Query<RestartQuery>,
-) -> Result<(StatusCode, Json<ServiceStatus>), ApiError> {
+    sender: Sender,
+) -> Result<(StatusCode, Extension<Ordered>, Json<ServiceStatus>), ApiError> {
     publishing::wait_for_machines(&state).await;
     let names = names_of(&state, &rights, &service)?;
     rights.token.forbid("bypass the turns", now)?;
@@ -123,8 +128,9 @@ pub(crate) async fn restart(
 
     let tasks = state.tasks.clone();
     let order = async move {
-        state.swarm.fleet().restart(&state.store, &service, now).await?;
-        Ok((StatusCode::ACCEPTED, Json(describe_with_groups(&state, &rights, &service, names).await?)))
+        let operation = Some(state.swarm.fleet().restart(&state.store, &service, sender.asks(now)).await?);
+        let status = ServiceStatus { operation, ..describe_with_groups(&state, &rights, &service, names).await? };
+        Ok((StatusCode::ACCEPTED, Extension(Ordered { operation, is_now: now }), Json(status)))
     };
     tasks.spawn(order).await?
 }
@@ -133,15 +139,15 @@ fn visible(state: &AppState, rights: &Rights) -> impl Iterator<Item = (String, B
     state.swarm.fleet().service_names().into_iter().filter(|(_, names)| names.iter().any(|name| rights.may_see(name)))
 }
 
-fn names_of(state: &AppState, rights: &Rights, service: &str) -> Result<BTreeSet<QualifiedName>, ApiError> {
+pub(super) fn names_of(state: &AppState, rights: &Rights, service: &str) -> Result<BTreeSet<QualifiedName>, ApiError> {
     visible(state, rights).find(|(name, _)| name == service).map(|(_, names)| names).ok_or(ApiError::NotFound)
 }
 
-async fn describe(
+pub(super) async fn describe(
     state: &AppState,
     rights: &Rights,
-    service: &str,
-    names: BTreeSet<QualifiedName>,
+    (service, names): (&str, BTreeSet<QualifiedName>),
+    orders: &[Record],
     detail: ServiceDetail,
 ) -> Result<ServiceStatus, StoreError> {
     let keys: Vec<_> = names.iter().map(QualifiedName::key).collect();
@@ -154,7 +160,7 @@ async fn describe(
         };
         parts.push(ServicePart { is_visible: rights.may_see(&name), name, release });
     }
-    rights.about_service(state, &keys, state.swarm.fleet().service(service, &parts, detail)).await
+    rights.about_service(state, &keys, state.swarm.fleet().service(service, &parts, orders, detail)).await
 }
 
 async fn describe_with_groups(
@@ -165,5 +171,6 @@ async fn describe_with_groups(
 ) -> Result<ServiceStatus, StoreError> {
     let mut groups = state.swarm.fleet().differing_groups(service);
     rights.redact_groups(&mut groups);
-    Ok(ServiceStatus { groups, ..describe(state, rights, service, names, ServiceDetail::Machines).await? })
+    let orders = state.store.current_orders().await?;
+    Ok(ServiceStatus { groups, ..describe(state, rights, (service, names), &orders, ServiceDetail::Machines).await? })
 }

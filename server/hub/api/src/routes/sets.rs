@@ -15,7 +15,7 @@ use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::set::{Companion, MAX_MEMBERS, SetIn};
 use grapevine_fleet::orders::OrderError;
-use grapevine_storage::store::commit::{Content, Request, Staging, Target};
+use grapevine_storage::store::commit::{Allowances, Content, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::{Precondition, Versions};
@@ -40,7 +40,7 @@ use crate::{AppState, publishing};
         (status = 200, description = "Versions added, or contents unchanged. The first name that changes has the others in `with`", body = PublishOut),
         (status = 202, description = "A staged rollout has started", body = PublishOut),
         (status = 403, description = "You may not publish one of the names"),
-        (status = 409, description = "A name has no version or no upload, none has a policy, or they are not in one service"),
+        (status = 409, description = "A name has no version or no upload, or would change its kind, none has a policy, they are not in one service, or all new contents were withdrawn"),
         (status = 412, description = "An `if_version` does not hold"),
         (status = 422, description = "A field is invalid or unknown, or a name is repeated"),
         (status = 424, description = "A simultaneous push has replaced some of the uploads; repeat them"),
@@ -52,7 +52,7 @@ pub(crate) async fn publish(
     headers: HeaderMap,
     body: Result<JsonBody<SetIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
-    let SetIn { members, message, now } = body?.0;
+    let SetIn { members, message, now, again, allow_kind_change } = body?.0;
     rights.token.forbid("bypass the stages", now)?;
     let names: Vec<QualifiedName> = members.iter().map(|member| member.name.parse()).collect::<Result<_, _>>()?;
     if !(2..=MAX_MEMBERS).contains(&names.len()) || names.iter().collect::<BTreeSet<_>>().len() < names.len() {
@@ -60,7 +60,10 @@ pub(crate) async fn publish(
     }
 
     let staging = if now { Staging::Bypass } else { Staging::Obey };
-    let common = Request { staging, note: publisher.note(message.as_deref())?, ..Request::new(user, Target::NewFile) };
+    // The upload of each member has refused empty content, unless that was allowed.
+    let allows = Allowances { withdrawn: again, kind_change: allow_kind_change, empty: true };
+    let common =
+        Request { staging, allows, note: publisher.note(message.as_deref())?, ..Request::new(user, Target::NewFile) };
     publishing::run(state, common, headers, async move |state, common, _headers| {
         let mut parts = Vec::new();
         for (name, member) in names.iter().zip(members) {
@@ -98,6 +101,7 @@ fn request_for(
         staging: common.staging,
         note: common.note.clone(),
         key: common.key.clone(),
+        allows: common.allows,
         ..Request::new(name.owner.clone(), Target::Name { name: name.name.clone(), may_create: false })
     })
 }
@@ -181,7 +185,8 @@ pub(super) async fn roll_back(
         let request = request_for(name, *from, own, rights)?;
         let version =
             to.ok_or_else(|| refuse(format!("{} was published with {name}, which has changed since", latest.name)))?;
-        let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
+        let message = state.store.message_of(existing(state, name).await?.id, version).await?;
+        let note = Note { message, origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
         parts.push((Request { note, ..request }, Content::Version(version)));
     }
 
@@ -235,6 +240,22 @@ pub(super) async fn companions(state: &AppState, latest: &FileRecord) -> Result<
         }
     }
     Ok(others)
+}
+
+/// Lets the machines try the other members again, if a commit retries the failed rollback of a set.
+pub(super) async fn retry_companions(
+    state: &AppState,
+    rights: &Rights,
+    Outcome { file, operation, .. }: &Outcome,
+) -> Result<(), ApiError> {
+    let Some(operation) = operation else { return Ok(()) };
+    let case = state.store.operation(*operation).await?;
+    for other in case.releases.iter().map(|it| &it.latest).filter(|it| case.record.is_retry && it.id != file.id) {
+        if rights.may_publish(&QualifiedName { owner: other.owner.clone(), name: other.name.parse()? }) {
+            state.swarm.fleet().request_retry(other);
+        }
+    }
+    Ok(())
 }
 
 /// Extends `--now` to the other members of the sets of `latest` and of its discarded candidate, as far as the caller may.
@@ -293,7 +314,7 @@ async fn before_sets(
     }
 
     let results = state.store.version_results(latest.id.clone(), Version::FIRST..=previous).await?;
-    let was_live = results.into_iter().rfind(|(_, it)| it.outcome.is_some_and(|outcome| outcome.live > 0));
+    let was_live = results.into_iter().rfind(|(_, it)| it.outcome.good() > 0);
     let ran = was_live.map_or(previous, |(version, _)| version);
 
     let notes = state.store.notes(latest.id, ran..=previous).await?;

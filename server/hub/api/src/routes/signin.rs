@@ -1,5 +1,6 @@
 //! Browser sign-in, which exchanges a token for a session cookie. Browsers cannot set `Authorization` on a WebSocket.
 
+use crate::middleware::audit::Ordered;
 use axum::body::Body;
 use axum::extract::State;
 use axum::extract::rejection::FormRejection;
@@ -48,6 +49,7 @@ async fn sign_in(
                 identity: None,
                 acted_for: None,
                 subject: None,
+                ordered: Ordered::default(),
                 from: authenticator.address(&parts),
                 path: parts.uri.path().to_owned(),
                 method: parts.method,

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_control::rollout::last_good::judge;
+use grapevine_control::rollout::last_good::{Circumstances, judge};
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::notes::VersionNotes;
+use shared::ids::Version;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -25,13 +26,14 @@ pub(crate) async fn page(
     Ok(versions)
 }
 
-/// Describes the newest versions of `latest` and `records`, newest first.
+/// Describes `records` and the newest versions up to `latest`, newest first. A concurrent commit changes nothing of them.
 pub(super) async fn judged(
     state: &AppState,
     latest: &FileRecord,
     records: &[FileRecord],
 ) -> Result<Vec<VersionOut>, ApiError> {
-    let (newest, recent) = state.store.history(latest.id.clone(), latest.owner.clone(), None, JUDGED).await?;
+    let newest = records.iter().map(|record| record.version).fold(latest.version, Version::max);
+    let (_, recent) = state.store.history(latest.id.clone(), latest.owner.clone(), newest.next(), JUDGED).await?;
     let all: BTreeMap<_, _> = recent.iter().chain(records).map(|record| (record.version, record)).collect();
     let first = all.keys().next().copied().unwrap_or(newest);
     let fleet = state.swarm.fleet();
@@ -39,18 +41,25 @@ pub(super) async fn judged(
     let results = state.store.version_results(latest.id.clone(), first..=newest).await?;
     let mut notes = state.store.notes(latest.id.clone(), first..=newest).await?;
     let running = fleet.running(&latest.id);
+    let contents = all.values().filter_map(|record| record.content).collect();
+    let withdrawals = state.store.withdrawals(latest.clone(), contents).await?;
     let describe = |record: &FileRecord| {
         let file = if record.version == newest { describe_latest(fleet, record) } else { describe(record) };
-        let outcome = results.get(&record.version).and_then(|results| results.outcome);
+        let outcome = results.get(&record.version).map(|results| results.outcome);
         let VersionNotes { note, aborted } = notes.remove(&record.version.0).unwrap_or_default();
         let running = running.get(&record.version).copied().unwrap_or(0);
         VersionOut { file, outcome, running, objection: None, last_good: None, note, aborted }
     };
-    let mut versions: Vec<_> = all.into_values().rev().map(describe).collect();
-    let failures = results.iter().filter(|(_, results)| !results.failed.is_empty());
-    let excused: BTreeMap<_, _> =
-        failures.map(|(version, it)| (version.0, fleet.excused(&latest.id, &it.failed))).collect();
-    judge(&mut versions, |version| excused.get(&version).copied().unwrap_or(0));
+    let mut versions: Vec<_> = all.values().rev().copied().map(describe).collect();
+
+    let circumstances = |record: &FileRecord| {
+        let machines = results.get(&record.version).map_or([&[][..]; 2], |it| [&it.failed[..], &it.unhealthy]);
+        let excused = machines.map(|it| if it.is_empty() { 0 } else { fleet.excused(&latest.id, it) });
+        let rollback = record.content.and_then(|hash| withdrawals.get(&hash)).filter(|it| **it <= newest);
+        (record.version.0, Circumstances { excused, withdrawn_by: rollback.map(|it| it.0) })
+    };
+    let circumstances: BTreeMap<_, _> = all.into_values().map(circumstances).collect();
+    judge(&mut versions, |it| circumstances.get(&it.file.version).copied().unwrap_or_default());
     Ok(versions)
 }
 
@@ -60,7 +69,7 @@ pub(crate) async fn check_default_source(state: &AppState, latest: &FileRecord) 
     let rollout = state.store.staged_rollout(latest.id.clone()).await?;
     let rollout = rollout.filter(|rollout| rollout.candidate.base == *version && rollout.keeps_candidate());
     let judged = page(state, latest, std::slice::from_ref(latest)).await?.pop();
-    let has_failed = |it: &VersionOut| it.outcome.is_some_and(|outcome| outcome.live == 0 && outcome.failed > 0);
+    let has_failed = |it: &VersionOut| it.outcome.is_some_and(|outcome| outcome.good() == 0 && outcome.bad() > 0);
     let problem = match (rollout, judged.filter(has_failed).and_then(|it| it.objection)) {
         (Some(rollout), _) if rollout.is_open() => format!("a rollout is replacing {name} v{version}"),
         (Some(_), _) => format!("the rollout of the last push to {name} was aborted, so it is still at v{version}"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use grapevine_control::rollout::gate::Ledger;
 use grapevine_control::wire::rollout::{Pulse, Rollout};
-use grapevine_control::wire::turn::{Hold, PolicyRecord};
+use grapevine_control::wire::turn::PolicyRecord;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::turns::Agenda;
@@ -58,7 +58,7 @@ impl Backend for Server {
     }
 
     async fn revoke(&self, machine: PeerId) -> Result<(), StoreError> {
-        self.store.set_hold(machine, Hold::default()).await.map(drop)
+        self.store.revoke_slots(machine).await
     }
 
     async fn renew_pulse(&self, awake_since: Instant) -> Result<Pulse, StoreError> {

@@ -7,7 +7,7 @@ use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::deploy_status::{Details, LiveRelease, Outcome};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::Progress;
-use grapevine_storage::store::deployments::DeploymentChanges;
+use grapevine_storage::store::deployments::{DeploymentChanges, VersionResults};
 use grapevine_storage::store::metadata::FileRecord;
 use shared::ids::{FileId, PeerId, Version};
 use shared::wire::fleet::RolloutCounts;
@@ -144,21 +144,27 @@ impl Roster {
         }
     }
 
-    fn outcome(&self, file: &FileId, version: Version) -> Option<(Outcome, Vec<PeerId>)> {
+    fn outcome(&self, file: &FileId, version: Version) -> Option<VersionResults> {
         let latest = self.index.latest(file).filter(|update| !update.deleted)?;
         let slot = self.index.slots(file).iter().rfind(|slot| slot.revision.version == version)?;
         let delivery = Delivery { revision: slot.revision, ..self.delivery_of_update(latest) };
         let mut outcome = Outcome::default();
         let mut failed = Vec::new();
+        let mut unhealthy = Vec::new();
         for (id, machine) in self.machines.iter().filter(|(_, machine)| delivery.is_deployed_by(machine)) {
             match delivery.standing(machine).fate {
                 Some(Fate::WentLive) => outcome.live += 1,
+                Some(Fate::Relapsed) => unhealthy.push(*id),
                 Some(Fate::Failed) => failed.push(*id),
                 Some(Fate::Offline) => outcome.offline += 1,
                 None => {}
             }
         }
-        Some((Outcome { failed: u32::try_from(failed.len()).unwrap_or(u32::MAX), ..outcome }, failed))
+
+        [outcome.failed, outcome.unhealthy] =
+            [&failed, &unhealthy].map(|it| u32::try_from(it.len()).unwrap_or(u32::MAX));
+        outcome.live += outcome.unhealthy;
+        Some(VersionResults { outcome, failed, unhealthy })
     }
 
     /// Counts the machines that run each version of a file. One that runs a candidate runs none.

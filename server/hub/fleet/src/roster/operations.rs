@@ -1,143 +1,182 @@
-//! Sums up the activities of the machines as operations: the release of a name, a restart, or a drain.
+//! Measures an operation's progress on the machines, and chooses the operation that a summary shows.
+
+mod part;
+mod tally;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use grapevine_base::clock;
-use grapevine_control::wire::facts::{
-    ActivityOut, ActivityState, HealthState, MachineFacts, Operation, OperationKind, OperationState, Purpose, Subject,
+use grapevine_base::names::name_key;
+use grapevine_control::rollout::record::{Asker, Record};
+use grapevine_control::wire::facts::Changing;
+use grapevine_control::wire::operation::{
+    Operation, OperationId, OperationKind, OperationOutcome, OperationState, Subject,
 };
-use grapevine_control::wire::halt::Halt;
-use grapevine_control::wire::releases::Origin;
-use grapevine_control::wire::rollout::StagesState;
-use grapevine_control::wire::service_status::RestartState;
-use grapevine_control::wire::wait::Wait;
+use grapevine_control::wire::rollout::{Rollout, StagesState};
+use grapevine_control::wire::wait::WaitReason;
 use grapevine_storage::store::releases::Release;
-use shared::format::natural;
-use shared::wire::status::NameKey;
+use shared::ids::{FileId, PeerId, Version};
 
+pub(crate) use self::part::Part;
+use self::tally::Tally;
 use crate::instance::Instance;
+use crate::roster::Roster;
 
-/// The machines in an operation so far.
-#[derive(Default)]
-struct Progress {
-    operation: Operation,
-    is_awaited: bool,
+/// An operation's progress at one instant.
+#[derive(Debug)]
+pub(crate) struct Measure {
+    /// With the stored outcome.
+    pub(crate) operation: Operation,
+    /// The machines that have finished for good, including those that the record has.
+    pub(crate) finished: BTreeSet<PeerId>,
+    pub(crate) changing: Vec<Changing>,
+    pub(crate) course: Course,
 }
 
-impl Progress {
-    /// Counts a machine. One without an `activity` is done, or else absent.
-    fn add(&mut self, name: &str, activity: &ActivityOut, is_done: bool) {
-        let operation = &mut self.operation;
-        operation.total += 1;
-        match activity.state {
-            ActivityState::Reverting => operation.reverting.push(name.to_owned()),
-            ActivityState::Updating | ActivityState::Soaking => operation.active.push(name.to_owned()),
-            ActivityState::Failed => {
-                operation.failed.push(name.to_owned());
-                operation.reason = operation.reason.take().or_else(|| activity.error.clone());
-            }
-            ActivityState::Waiting | ActivityState::Downloading => {
-                self.is_awaited = true;
-                operation.wait = operation.wait.take().max(activity.wait.clone().filter(Wait::is_blocked));
-            }
-            ActivityState::Passed => operation.done += 1,
-            ActivityState::None if is_done => operation.done += 1,
-            ActivityState::None => operation.absent.push(name.to_owned()),
-        }
-    }
+/// Where an operation is heading.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Course {
+    Going,
+    /// Every expected machine has finished.
+    Complete,
+    /// A machine has failed and no other can make progress, or no machine is expected.
+    Failing,
+    /// A change without an operation has replaced it.
+    Replaced,
+}
 
-    fn finish(self) -> Operation {
-        let Self { mut operation, is_awaited } = self;
-        let Operation { active, reverting, failed, absent, .. } = &mut operation;
-        for names in [active, reverting, failed, absent] {
-            names.sort_by_cached_key(|name| natural(name));
-        }
-
-        let is_running = is_awaited || !operation.active.is_empty() || !operation.reverting.is_empty();
-        let state = if !operation.failed.is_empty() {
-            OperationState::Failed
-        } else if operation.wait.is_some() || operation.halt.is_some() {
-            OperationState::Blocked
-        } else if is_running {
-            OperationState::Running
-        } else if operation.absent.is_empty() {
-            OperationState::Finished
-        } else {
-            OperationState::Incomplete
+impl Roster {
+    /// Lets the hints about a version name its operation.
+    pub(crate) fn set_watched<'a>(&mut self, operations: impl Iterator<Item = &'a Operation>) {
+        let of_artifacts = |operation: &'a Operation| {
+            operation.artifacts().filter_map(|it| Some(((it.id.parse().ok()?, Version(it.version)), operation.id?)))
         };
-        Operation { state, ..operation }
-    }
-}
-
-/// Follows a name's latest version, or the rollout on top of it.
-pub(super) struct Tally<'a> {
-    key: NameKey,
-    release: &'a Release,
-    progress: Progress,
-}
-
-impl<'a> Tally<'a> {
-    pub(super) fn new(key: NameKey, release: &'a Release) -> Self {
-        Self { key, release, progress: Progress::default() }
+        self.watched = operations.filter(|it| it.stage.is_none()).flat_map(of_artifacts).collect();
     }
 
-    pub(super) fn add(&mut self, instance: &Instance<'_>, facts: &MachineFacts, activity: &ActivityOut) {
-        if facts.held {
-            return;
+    pub(super) fn operation_of(&self, file: &FileId, version: Version) -> Option<OperationId> {
+        self.watched.get(&(file.clone(), version)).copied()
+    }
+
+    /// Tells the dashboards of the artifacts that an operation concerns.
+    pub(crate) fn announce_operation(&self, operation: &Operation) {
+        let of_service = operation.service.iter().flat_map(|service| {
+            self.machines.values().flat_map(|machine| machine.records_of(service)).map(|record| record.name)
+        });
+        let machine = operation.machine.iter().filter_map(|it| self.machines.get(&it.id));
+        let names: BTreeSet<_> = machine.flat_map(|it| it.info.deployments.iter().copied()).chain(of_service).collect();
+
+        names.into_iter().filter_map(|name| self.file_of(name)).for_each(|file| self.announce_progress(file));
+        operation.artifacts().filter_map(|it| it.id.parse().ok()).for_each(|file| self.announce_progress(&file));
+    }
+
+    /// Returns an operation as users see it: with its present progress for as long as that can change, and otherwise as it
+    /// has ended. `releases` has some of its artifacts.
+    pub(crate) fn describe_operation(&self, record: &Record, releases: &[&Release]) -> (Operation, Vec<Changing>) {
+        let stored = &record.operation;
+        let keeps_candidate = releases.iter().flat_map(|it| &it.rollout).any(|it| record.has_rollout(it));
+        let may_revert = stored.outcome == OperationOutcome::Aborted && keeps_candidate;
+        if !record.is_watched && !may_revert {
+            return (stored.clone(), Vec::new());
         }
 
-        let name = &instance.machine.name;
-        let runs = instance.release(self.key);
-        let is_present = !is_absent(instance, facts);
-        let none = ActivityOut::default();
-        let waiting = ActivityOut::of(ActivityState::Waiting);
-        let own = if activity.purpose == Purpose::Release { activity } else { &none };
-        match &self.release.rollout {
-            None => {
-                let has_latest = runs.is_some_and(|(version, _)| version == self.release.latest.version);
-                let is_busy = !has_latest && activity.purpose != Purpose::Release;
-                self.progress.add(name, if is_busy { &waiting } else { own }, has_latest || is_present);
+        let Measure { operation, changing, .. } = self.measure(record, releases);
+        if stored.outcome == OperationOutcome::Failed {
+            let Operation { reverting, wait, halt, .. } = operation;
+            return (Operation { reverting, wait, halt, ..stored.clone() }, changing);
+        }
+        (operation, changing)
+    }
+
+    /// Returns the most urgent of the operations on `releases`, and of those `orders` that concern the `instances` in their
+    /// `services`. Of several that are over, it returns the latest.
+    pub(super) fn foremost(
+        &self,
+        releases: &[&Release],
+        (orders, services): (&[Record], &[String]),
+        instances: &[&Instance<'_>],
+    ) -> Option<Operation> {
+        let of_release = |release: &&Release| {
+            let stored = release.operation.as_ref().filter(|record| is_current(record, release));
+            let record = stored.cloned().or_else(|| Some(unrecorded(release, release.rollout.as_ref()?)))?;
+            let is_member = |it: &&Release| record.operation.artifact(it.latest.id.as_str()).is_some();
+            let members: Vec<_> = releases.iter().copied().filter(is_member).collect();
+            Some(self.describe_operation(&record, &members).0.about(release.latest.id.as_str()))
+        };
+        let is_own = |Record { operation, .. }: &&Record| match &operation.machine {
+            Some(machine) => instances.iter().any(|it| it.id == machine.id && !it.machine.is_held()),
+            None => operation.service.as_ref().is_some_and(|service| services.contains(service)),
+        };
+
+        let orders = orders.iter().filter(is_own).map(|record| self.describe_operation(record, &[]).0);
+        let all = releases.iter().filter_map(of_release).chain(orders);
+        all.min_by_key(|it| (!it.is_open_rollout(), it.state.min(OperationState::Finished), Reverse(it.id)))
+    }
+
+    pub(crate) fn measure(&self, record: &Record, releases: &[&Release]) -> Measure {
+        let Operation { service, machine, .. } = &record.operation;
+        let mut tally = Tally::new(record);
+
+        if let Some(service) = service {
+            if self.restarts.get(service) > Some(&record.mark) {
+                return tally.replaced();
             }
-            Some(rollout) if rollout.is_open() => {
-                // A machine that takes no part in the stages changes at the promotion.
-                let is_idle = own.state == ActivityState::None && is_present;
-                self.progress.add(name, if is_idle { &waiting } else { own }, false);
-            }
-            Some(_) => {
-                self.progress.add(name, own, true);
-                let is_on_candidate = runs.is_some_and(|(_, is_candidate)| is_candidate);
-                if is_on_candidate && own.state != ActivityState::Reverting {
-                    self.progress.operation.reverting.push(name.clone());
+            for (id, machine) in &self.machines {
+                let names: Vec<_> = machine.records_of(service).map(|record| record.name).collect();
+                if let Some(instance) = Instance::of_service(*id, machine, service, &names) {
+                    tally.add(*id, machine, Part::in_restart(&instance, record.mark));
                 }
             }
+        } else if let Some(subject) = machine {
+            if let Some(machine) = self.machines.get(&subject.id) {
+                if machine.drain_mark().at_ms > record.mark {
+                    return tally.replaced();
+                }
+                tally.add(subject.id, machine, Part::in_drain(machine, record.mark));
+            }
+        } else {
+            return self.measure_release(record, releases);
+        }
+        tally.finish(None)
+    }
+
+    fn measure_release(&self, record: &Record, releases: &[&Release]) -> Measure {
+        let mut tally = Tally::new(record);
+        if !releases.iter().all(|release| is_current(record, release)) {
+            return tally.replaced();
+        }
+
+        // Until the promotion, the unchanged members of a set have nothing to do.
+        let is_staged = |it: &&Release| it.rollout.as_ref().is_some_and(|rollout| record.has_rollout(rollout));
+        let staged: Vec<_> = releases.iter().copied().filter(is_staged).collect();
+        let members = if staged.is_empty() { releases } else { &staged };
+        let deliveries: Vec<_> = members.iter().map(|it| self.delivery_of(&it.latest, it.latest.version)).collect();
+
+        for (id, machine) in &self.machines {
+            let parts = members.iter().zip(&deliveries).map(|(release, delivery)| {
+                if staged.is_empty() {
+                    Part::in_delivery(delivery, (*id, machine), release)
+                } else {
+                    Part::in_rollout(delivery, (*id, machine), release)
+                }
+            });
+            if let Some(part) = parts.min_by_key(Part::rank) {
+                tally.add(*id, machine, part);
+            }
+        }
+
+        let measure = tally.finish(deliveries.into_iter().find_map(|it| it.halt));
+        match staged.first().and_then(|release| Some((release, release.rollout.as_ref()?))) {
+            Some((release, rollout)) => self.with_stages(measure, release, rollout),
+            None => measure,
         }
     }
 
-    /// `stall` is why an open rollout begins no further trial.
-    pub(super) fn finish(mut self, stall: Option<Wait>, halt: Option<Halt>) -> Operation {
-        let release @ Release { latest, rollout, promoted, note, .. } = self.release;
-        let restored = if let Some(Origin::Rollback { version }) = note.origin { Some(version) } else { None };
-        let subject = Subject {
-            id: latest.id.to_string(),
-            name: format!("{}/{}", latest.owner, latest.name),
-            version: rollout.as_ref().map_or(latest.version, |it| it.candidate.update.version).0,
-            restored,
-        };
-        let kind = match (rollout.is_some() || promoted.is_some(), restored) {
-            (true, _) => OperationKind::Rollout,
-            (false, Some(_)) => OperationKind::Rollback,
-            (false, None) => OperationKind::Update,
-        };
-
-        // A failure in another service of the name blocks nothing here once every machine is done.
-        let counted = &mut self.progress.operation;
-        if counted.done < counted.total {
-            counted.halt = halt;
-        }
-
-        let operation =
-            Operation { kind, subject: Some(subject), started_at: release.changed_at(), ..self.progress.finish() };
-        let Some(rollout) = rollout else { return operation };
-
-        let wait = stall.or(operation.wait);
+    /// The rollout decides by itself whether it has failed or passed.
+    fn with_stages(&self, measure: Measure, Release { latest, .. }: &Release, rollout: &Rollout) -> Measure {
+        let stall = if rollout.is_open() { self.blockage(name_key(&latest.owner, &latest.name), true) } else { None };
+        let wait = stall.or(measure.operation.wait);
         let (state, reason) = rollout.summary();
         let state = match state {
             StagesState::Aborted => OperationState::Aborted,
@@ -145,59 +184,41 @@ impl<'a> Tally<'a> {
             _ if wait.is_some() => OperationState::Blocked,
             _ => OperationState::Running,
         };
-        Operation {
-            state,
-            reason,
-            wait,
-            stage: Some((rollout.stage_number(), rollout.policy.stages.len())),
-            ..operation
-        }
+
+        let position = (rollout.stage_number(), rollout.policy.stages.len());
+        let operation = Operation { state, stage: Some(position), reason, wait, ..measure.operation };
+        Measure { operation, course: Course::Going, ..measure }
     }
 }
 
-fn is_absent(instance: &Instance<'_>, facts: &MachineFacts) -> bool {
-    !instance.machine.is_online() || facts.health == HealthState::Drained
+/// Returns whether the operation is still about the artifact's candidate or, if there is none, its latest version.
+fn is_current(record: &Record, Release { latest, rollout, promoted, .. }: &Release) -> bool {
+    let Some(subject) = record.operation.artifact(latest.id.as_str()) else { return false };
+    let has_content = latest.content.is_some_and(|hash| hash.to_string() == subject.content_hash);
+    match rollout {
+        // The rest of a discarded set keeps its candidates for another moment.
+        Some(rollout) => rollout.candidate.rollout == record.mark,
+        None => has_content && (subject.version == latest.version.0 || *promoted == Some(record.mark)),
+    }
 }
 
-/// Returns `None` if the restart of `service` is for none of the machines.
-pub(super) fn restart(rows: &[(Instance<'_>, MachineFacts)], service: &str, counter: u64) -> Option<Operation> {
-    let mut progress = Progress::default();
-    for (instance, facts) in rows {
-        let Some(instance) = instance.within(service) else { continue };
-        let Some(state) = instance.restart_state(counter) else { continue };
-        let is_absent = is_absent(&instance, facts);
-        // The machine keeps its slot until it is back. Without one, an outage is not the restart's.
-        let is_unfinished = instance.reports.iter().any(|(service, _)| service.slot.is_some() || service.is_retry);
-        // After a failed `check` or `drain`, it still owes the restart. Otherwise, a failure may be that of a later release.
-        let is_due = instance.owes_restart(counter);
-        let is_at_rest =
-            if is_due { !facts.activity.is_changing() } else { facts.activity.state == ActivityState::None };
+/// Stands in for the operation of a rollout that Grapevine 0.7.0 has begun.
+fn unrecorded(Release { latest, note, .. }: &Release, rollout: &Rollout) -> Record {
+    let asker = Asker { user: note.publisher.clone(), message: note.message.clone(), is_now: false };
+    let mut record = Record::new(OperationKind::Push, asker);
+    record.stage(rollout);
 
-        let activity = match state {
-            RestartState::Failed if is_unfinished && is_at_rest => {
-                let error = facts.reason.clone().or_else(|| facts.activity.error.clone());
-                ActivityOut { error, ..ActivityOut::of(ActivityState::Failed) }
-            }
-            _ if facts.activity.purpose == Purpose::Restart => facts.activity.clone(),
-            RestartState::Waiting if !is_absent => ActivityOut::of(ActivityState::Waiting),
-            _ => ActivityOut::default(),
-        };
-        let is_done = !(is_due || (is_unfinished && is_absent));
-        progress.add(&instance.machine.name, &activity, is_done);
+    let name = format!("{}/{}", latest.owner, latest.name);
+    let version = rollout.candidate.update.version.0;
+    record.operation.subject = Some(Subject { id: latest.id.to_string(), name, version, ..Subject::default() });
+    record.operation.started_at = clock::rfc3339(rollout.candidate.rollout);
+    if !rollout.is_open() {
+        record.operation.outcome = OperationOutcome::Aborted;
     }
-
-    let operation =
-        Operation { kind: OperationKind::Restart, started_at: clock::rfc3339(counter), ..progress.finish() };
-    (operation.total > 0).then_some(operation)
+    record
 }
 
-/// Returns `None` unless a machine is draining, or waits for that.
-pub(super) fn drain(rows: &[(Instance<'_>, MachineFacts)]) -> Option<Operation> {
-    let mut progress = Progress::default();
-    let mut since_ms = None;
-    for (instance, facts) in rows.iter().filter(|(_, facts)| facts.activity.purpose == Purpose::Drain && !facts.held) {
-        progress.add(&instance.machine.name, &facts.activity, false);
-        since_ms = since_ms.max(Some(instance.machine.drain_mark().at_ms));
-    }
-    Some(Operation { kind: OperationKind::Drain, started_at: clock::rfc3339(since_ms?), ..progress.finish() })
+/// Returns whether a wait lasts until the failure that causes it has been repaired.
+fn is_caused_by_failure(reason: WaitReason) -> bool {
+    matches!(reason, WaitReason::Failed | WaitReason::Halted)
 }

@@ -69,7 +69,7 @@ impl Roster {
         self.publish_machines();
     }
 
-    pub(super) fn refresh_names(&mut self) {
+    pub(crate) fn refresh_names(&mut self) {
         if !std::mem::take(&mut self.names_changed) {
             return;
         }

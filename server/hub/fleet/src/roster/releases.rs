@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
+use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::facts::FleetFacts;
@@ -109,7 +110,7 @@ impl Roster {
         verdict
     }
 
-    pub(crate) fn release(&mut self, release: &Release, listed: Listed) -> Listing {
+    pub(crate) fn release(&mut self, release: &Release, orders: &[Record], listed: Listed) -> Listing {
         let latest = &release.latest;
         let staged = release.rollout.as_ref();
         self.refresh_names();
@@ -136,8 +137,8 @@ impl Roster {
         let mut survey = Survey::new(self, rows.iter().map(|it| Instance::of_name(it.id, it.machine, key)));
         survey.add_releases(key, &format!("{}/{}", latest.owner, latest.name), Some(release));
         survey.add_change(&base, release, &rows, true);
-        let restart = listing.declared.names.iter().filter_map(|it| Some((*self.restarts.get(it)?, it.as_str()))).max();
-        listing.facts = survey.summary(restart, listing.verdict.missing.clone());
+        let operation = self.foremost(&[release], (orders, &listing.declared.names), &survey.instances());
+        listing.facts = survey.summary(operation, &[release], listing.verdict.missing.clone());
 
         let forecast = match staged {
             Some(staged) if !matches!(listed, Listed::Worst) => {

@@ -4,22 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::facts::MachineFacts;
 use grapevine_control::wire::service::Presence;
-use grapevine_control::wire::service_status::{RestartState, ServiceMachine, ServiceName, ServiceStatus};
+use grapevine_control::wire::service_status::{ServiceMachine, ServiceName, ServiceStatus};
 use grapevine_control::wire::slot::{NameReport, ServiceReport};
 use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
 use grapevine_control::wire::vitals::Check;
 use grapevine_storage::store::releases::Release;
 use shared::format::natural;
 use shared::ids::PeerId;
-use shared::wire::fleet::MachineState;
+use shared::wire::fleet::{MachineState, RolloutState};
 use shared::wire::status::NameKey;
 
 use crate::instance::{Instance, is_in};
 use crate::machine::{Machine, running};
 use crate::roster::Roster;
+use crate::roster::operations;
 use crate::roster::survey::{SHADOWED, Survey};
 
 /// One name of a service.
@@ -63,7 +65,7 @@ impl Machine {
 
 impl Instance<'_> {
     /// Returns the state that it has whatever the latest versions are, which is all there is for an unpublished name.
-    fn own_state(&self, restart: Option<RestartState>) -> VerdictState {
+    fn own_state(&self, owes_restart: bool) -> VerdictState {
         let Self { machine, records, .. } = self;
         match self.is_healthy() {
             Some(false) => VerdictState::Unhealthy,
@@ -74,28 +76,40 @@ impl Instance<'_> {
             _ if machine.presence() == crate::standing::Presence::Reconnecting => VerdictState::Reconnecting,
             _ if !machine.is_online() => VerdictState::Offline,
             _ if records.iter().any(|it| it.has(Presence::Incomplete)) => VerdictState::Unstarted,
-            Some(true) if restart != Some(RestartState::Waiting) && machine.drain().is_none() => VerdictState::Live,
+            Some(true) if !owes_restart && machine.drain().is_none() => VerdictState::Live,
             Some(true) | None => VerdictState::Changing,
         }
     }
 
-    /// Leaves out the releases, which a summary does not need.
+    /// Returns the word for its part in the service's latest `restart`.
+    fn restart_word(&self, restart: &Record) -> Option<&'static str> {
+        Some(match operations::Part::in_restart(self, restart.mark).state {
+            RolloutState::Skipped => return None,
+            _ if !restart.is_watched || restart.finished.contains(&self.id) => "done",
+            RolloutState::Done => "done",
+            RolloutState::Failed => "failed",
+            _ if self.owes_restart(restart.mark) => "waiting",
+            _ => "restarting",
+        })
+    }
+
+    /// Leaves out the releases and the restart, which a summary does not need.
     fn row(&self, counter: Option<u64>) -> ServiceMachine {
         let Self { id, machine, records, .. } = self;
-        let restart = counter.and_then(|counter| self.restart_state(counter));
+
         ServiceMachine {
             id: *id,
             name: machine.name.clone(),
             zone: machine.zone.clone(),
             facts: MachineFacts::default(),
-            state: self.own_state(restart),
+            state: self.own_state(counter.is_some_and(|counter| self.owes_restart(counter))),
             machine_state: machine.state,
             held: machine.is_held(),
             healthy: self.is_healthy(),
             runs: Vec::new(),
             detail: machine.is_legacy().then(|| machine.absence()),
             wait: records.iter().filter_map(|it| machine.wait(it.name)).max().cloned(),
-            restart,
+            restart: None,
         }
     }
 }
@@ -114,7 +128,13 @@ impl Roster {
         services.into_iter().map(|(service, names)| (service.clone(), parse(names))).collect()
     }
 
-    pub(crate) fn service_status(&mut self, service: &str, parts: &[Part], detail: Detail) -> ServiceStatus {
+    pub(crate) fn service_status(
+        &mut self,
+        service: &str,
+        parts: &[Part],
+        orders: &[Record],
+        detail: Detail,
+    ) -> ServiceStatus {
         self.refresh_names();
         let visible: BTreeSet<_> = parts.iter().filter(|it| it.is_visible).map(|it| it.name.to_string()).collect();
         let counter = self.restarts.get(service).copied();
@@ -130,7 +150,14 @@ impl Roster {
 
         let lacking = survey.rows.iter().filter_map(|(it, _)| Some(it.machine.missing(it.records.first()?))).flatten();
         let missing: BTreeSet<_> = lacking.filter(|name| visible.contains(*name)).cloned().collect();
-        let facts = survey.summary(counter.map(|counter| (counter, service)), missing.clone());
+
+        let releases: Vec<_> = parts.iter().flat_map(|part| &part.release).collect();
+        let mut operation = self.foremost(&releases, (orders, &[service.to_owned()]), &survey.instances());
+        if let Some(operation) = &mut operation {
+            operation.redact(|name| visible.contains(name));
+        }
+        let facts = survey.summary(operation, &releases, missing.clone());
+        let restart = orders.iter().find(|it| it.operation.service.as_deref() == Some(service));
 
         // After an abort, the machines show whether the service works.
         let rollouts = parts.iter().filter_map(|it| self.judge_rollout(it.release.as_ref()?));
@@ -155,6 +182,7 @@ impl Roster {
         }
         for (row, (instance, facts)) in machines.iter_mut().zip(survey.rows) {
             row.facts = facts;
+            row.restart = restart.and_then(|it| instance.restart_word(it)).map(str::to_owned);
             row.runs = running(instance.records.into_iter());
             row.runs.retain(|it| visible.contains(&it.name));
         }
@@ -167,6 +195,7 @@ impl Roster {
             facts,
             names,
             restarted_at,
+            operation: restart.and_then(|it| it.operation.id),
             groups: Vec::new(),
             unhurried: Vec::new(),
             machines,

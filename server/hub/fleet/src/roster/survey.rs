@@ -1,24 +1,23 @@
 //! Gathers the three facts about a service or a name: on each machine, and then across the machines.
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use grapevine_base::names::name_key;
 use grapevine_control::wire::facts::{
-    ActivityOut, ActivityState, Changing, FleetFacts, MachineFacts, Operation, OperationState, Purpose,
+    ActivityOut, ActivityState, Changing, FleetFacts, MachineFacts, Purpose, RunCount,
 };
 use grapevine_control::wire::machine::RunningOut;
+use grapevine_control::wire::operation::{Operation, OperationState};
 use grapevine_control::wire::rollout::{Rollout, TrialState};
 use grapevine_control::wire::wait::{Wait, WaitReason};
 use grapevine_storage::store::releases::Release;
 use shared::format::natural;
-use shared::ids::PeerId;
+use shared::ids::{PeerId, Version};
 use shared::wire::status::{MAX_ITEMS, NameKey};
 
 use crate::delivery::{Delivery, Judged};
 use crate::instance::Instance;
 use crate::roster::Roster;
-use crate::roster::operations::{self, Tally};
 
 pub(super) const SHADOWED: &str = "it deploys another file with this name";
 
@@ -26,7 +25,6 @@ pub(super) struct Survey<'a> {
     roster: &'a Roster,
     /// Sorted by ID.
     pub(super) rows: Vec<(Instance<'a>, MachineFacts)>,
-    operations: Vec<Operation>,
 }
 
 impl<'a> Survey<'a> {
@@ -37,7 +35,7 @@ impl<'a> Survey<'a> {
             (instance, facts)
         };
         let rows = instances.filter(|it| !it.machine.facts().has_departed).map(row).collect();
-        Self { roster, rows, operations: Vec::new() }
+        Self { roster, rows }
     }
 
     fn position(&self, id: &PeerId) -> Option<usize> {
@@ -63,7 +61,7 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// Adds the activities and the operation of a published name. Unless it `is_visible`, they say nothing about it.
+    /// Adds the activities of a published name. Unless it `is_visible`, they say nothing about it.
     /// `judged` must be sorted by ID.
     pub(super) fn add_change(
         &mut self,
@@ -76,7 +74,6 @@ impl<'a> Survey<'a> {
         let rollout = release.rollout.as_ref();
         let queue = rollout.filter(|it| it.is_open()).and_then(|it| self.roster.queue(key, it));
 
-        let mut tally = Tally::new(key, release);
         for (instance, facts) in &mut self.rows {
             let own = judged.binary_search_by_key(&instance.id, |it| it.id).ok().and_then(|at| judged.get(at));
             let mut activity = match own {
@@ -91,32 +88,37 @@ impl<'a> Survey<'a> {
                 activity = ActivityOut { error: None, awaited: None, ..activity };
             }
 
-            tally.add(instance, facts, &activity);
             // The machine's own report says less: a candidate that has passed still looks as if it were soaking.
             let is_refinement = activity.state == ActivityState::Passed && facts.activity.purpose == Purpose::Release;
             if activity.state <= facts.activity.state || is_refinement || activity.state == ActivityState::Failed {
                 facts.activity = activity;
             }
         }
-
-        let stall = self.roster.judge_rollout(release).and_then(|(_, wait)| wait);
-        let operation = tally.finish(stall, base.halt.clone());
-        self.operations.push(if is_visible {
-            operation
-        } else {
-            Operation { subject: None, reason: None, halt: None, ..operation }
-        });
     }
 
-    /// `restart` is the latest restart counter of the instances' services, and that service.
-    pub(super) fn summary(&self, restart: Option<(u64, &str)>, missing: BTreeSet<String>) -> FleetFacts {
-        let restart = restart.and_then(|(counter, service)| operations::restart(&self.rows, service, counter));
-        let orders = [restart, operations::drain(&self.rows)];
-        let all = self.operations.iter().chain(orders.iter().flatten());
-        // An abort and an incomplete change can both last for days, so the newer one is shown.
-        let urgency = |state| if state == OperationState::Incomplete { OperationState::Aborted } else { state };
-        let operation =
-            all.min_by_key(|it| (!it.is_open_rollout(), urgency(it.state), Reverse(&it.started_at))).cloned();
+    pub(super) fn instances(&self) -> Vec<&Instance<'a>> {
+        self.rows.iter().map(|(instance, _)| instance).collect()
+    }
+
+    pub(super) fn summary(
+        &self,
+        operation: Option<Operation>,
+        releases: &[&Release],
+        missing: BTreeSet<String>,
+    ) -> FleetFacts {
+        let named = operation.iter().filter(|it| it.state != OperationState::Recovered).flat_map(|it| &it.failed);
+        let named: BTreeSet<_> = named.collect();
+        let has_trial = |id| {
+            releases
+                .iter()
+                .flat_map(|it| &it.rollout)
+                .any(|it| it.trials.get(id).is_some_and(|it| it.failure().is_some()))
+        };
+        let failed = self.rows.iter().filter(|(it, MachineFacts { activity, .. })| {
+            let has_failed = (activity.state, activity.purpose) == (ActivityState::Failed, Purpose::Release);
+            has_failed && !named.contains(&it.machine.name) && !has_trial(&it.id)
+        });
+        let failed = u32::try_from(failed.count()).unwrap_or(u32::MAX);
 
         let has_reload = |(it, _): &(Instance<'_>, _)| it.reports.iter().any(|(_, name)| name.restarted.is_some());
         let is_paced = |(it, _): &(Instance<'_>, _)| {
@@ -125,7 +127,20 @@ impl<'a> Survey<'a> {
         let restartable = self.rows.iter().any(has_reload) && (self.rows.len() == 1 || self.rows.iter().all(is_paced));
 
         let machines = self.rows.iter().map(|(it, facts)| (it.id, it.machine.name.as_str(), facts));
-        FleetFacts { missing, operation, restartable, ..FleetFacts::of(machines) }
+        let mut facts = FleetFacts { missing, failed, operation, restartable, ..FleetFacts::of(machines) };
+        for RunCount { release, message, .. } in &mut facts.runs {
+            *message = releases.iter().find_map(|it| message_of(it, release));
+        }
+        facts
+    }
+}
+
+fn message_of(Release { latest, rollout, note, messages, .. }: &Release, running: &RunningOut) -> Option<String> {
+    match rollout {
+        _ if running.name != format!("{}/{}", latest.owner, latest.name) => None,
+        _ if !running.candidate => messages.get(&Version(running.version)).cloned(),
+        Some(rollout) if rollout.candidate.update.version.0 == running.version => note.message.clone(),
+        _ => None,
     }
 }
 

@@ -219,8 +219,9 @@ impl Roster {
         };
 
         let FileUpdate { version, name, owner, .. } = &**latest;
-        let halt = Halt { version: version.0, machine: failed.clone(), remedy, message: String::new() };
-        let rollback = Hint::rollback(owner.as_ref().map_or("OWNER", UserId::as_str), name, version.0);
+        let operation = self.operation_of(file, *version);
+        let halt = Halt { version: version.0, operation, machine: failed.clone(), remedy, message: String::new() };
+        let rollback = Hint::rollback(owner.as_ref().map_or("OWNER", UserId::as_str), name, halt.change());
         Some(Halt { message: halt.describe(rollback, Hint::client("machines hold").operand(failed)), ..halt })
     }
 

@@ -1,8 +1,12 @@
 //! Stores what has been announced about each name, and the messages that have yet to be delivered, so that neither a restart
 //! nor another host repeats or loses one.
 
-use grapevine_control::wire::notification::{Announced, Backlogs};
+use std::sync::{Arc, Weak};
+
+use grapevine_control::wire::notification::{Announced, Backlogs, Notification};
+use grapevine_control::wire::operation::Operation;
 use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::rollout::Rollout;
 use grapevine_sqlite::DbError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -10,12 +14,31 @@ use shared::ids::{FileId, Version};
 
 use crate::sql::{Sql, encoding_error, params};
 use crate::store::error::StoreError;
-use crate::store::{Store, metadata, notes};
+use crate::store::{Store, StoreInner, metadata, notes};
 
 /// Key in `meta` for the [`Backlogs`].
 const BACKLOGS: &str = "notifications";
 
+/// Supplies the notifications that are committed together with a change. Its methods must not use the store.
+pub trait Announcer: Send + Sync {
+    fn of_rollout(&self, rollout: &Rollout, note: Note) -> Option<Notification>;
+
+    fn of_operation(&self, operation: &Operation) -> Notification;
+
+    fn receiver_count(&self) -> usize;
+
+    /// Runs after a transaction that may have stored a message.
+    fn committed(&self);
+}
+
 impl Store {
+    /// Announces this host's changes for as long as the caller keeps `announcer`. The reference is weak, because an
+    /// announcer holds the store.
+    pub fn announce_with<A: Announcer + 'static>(&self, announcer: &Arc<A>) {
+        let announcer: Weak<A> = Arc::downgrade(announcer);
+        *self.inner.announcer.lock() = Some(announcer);
+    }
+
     pub async fn announced(&self, file: FileId) -> Result<Announced, StoreError> {
         Ok(self.db.read(move |sql| load(sql, &key(&file))).await?)
     }
@@ -53,6 +76,36 @@ impl Store {
 
     pub async fn note_of(&self, file: FileId, version: Version) -> Result<Note, StoreError> {
         Ok(self.db.read(move |sql| notes::of_version(sql, &file, version)).await?)
+    }
+}
+
+impl StoreInner {
+    fn announcer(&self) -> Option<Arc<dyn Announcer>> {
+        self.announcer.lock().as_ref().and_then(Weak::upgrade)
+    }
+
+    pub(super) fn wake_announcer(&self) {
+        self.announcer().inspect(|announcer| announcer.committed());
+    }
+
+    /// Returns whether it has stored any. Other transactions lock their files and operations before the backlogs, too.
+    pub(super) fn store_messages(
+        &self,
+        sql: &dyn Sql,
+        write: impl FnOnce(&dyn Announcer) -> Vec<Notification>,
+    ) -> Result<bool, DbError> {
+        let Some(announcer) = self.announcer() else { return Ok(false) };
+        let messages = write(&*announcer);
+        if messages.is_empty() {
+            return Ok(false);
+        }
+
+        change_backlogs(sql, |backlogs, _now_ms| {
+            for message in &messages {
+                backlogs.push(announcer.receiver_count(), message);
+            }
+        })?;
+        Ok(true)
     }
 }
 

@@ -4,12 +4,14 @@
 //! and records the outcome under the key.
 
 pub(super) mod idempotency;
+mod operation;
 mod plan;
 mod set;
 
 use grapevine_base::clock;
 use grapevine_base::names::Name;
 use grapevine_blob::error::BlobError;
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
@@ -21,6 +23,7 @@ use shared::wire::update::FileUpdate;
 
 use crate::sql::Sql;
 use crate::store::catalogue::Committed;
+use crate::store::commit::operation::Member;
 use crate::store::commit::plan::{Plan, Step, Terms};
 use crate::store::error::{NameConflict, StoreError};
 use crate::store::metadata::{self, FileRecord};
@@ -50,6 +53,22 @@ pub struct Request {
     pub promotes: Option<(FileId, Option<Version>)>,
     /// The idempotency key. A later request with the same key gets this one's outcome, and changes nothing.
     pub key: Option<String>,
+    /// Whether machines deploy the target. Only then is the request an operation.
+    pub is_deployed: bool,
+    /// Whether machines deploy the name that an upload gives to a new file, or to a file by its ID.
+    pub is_name_deployed: bool,
+    pub allows: Allowances,
+}
+
+/// The safeguards that a request overrides. None of them refuses a rollback.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Allowances {
+    /// Content that a rollback has withdrawn.
+    pub withdrawn: bool,
+    /// A file instead of a deployed directory, or the reverse.
+    pub kind_change: bool,
+    /// An empty file instead of a deployed one.
+    pub empty: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -90,6 +109,8 @@ pub struct Outcome {
     pub effect: Effect,
     /// Whether this is the outcome of an earlier request with the same key.
     pub is_replayed: bool,
+    /// The operation that the request has begun or joined.
+    pub operation: Option<OperationId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,6 +149,23 @@ pub enum CommitError {
     Displaced(String),
     #[error("only some of the names could be tried in stages, so nothing was published; push the others alone first")]
     Uneven,
+    #[error(
+        "this content of {0} was rolled back by v{1}, so nothing was published; if it is safe now, pass --again or `again=true`"
+    )]
+    Withdrawn(String, Version),
+    #[error(
+        "machines deploy {0} as a directory, and this is a file; an archive is not unpacked, so publish the directory itself \
+         with `grapevine push`, or to replace it with a file, add `allow_kind_change=true`"
+    )]
+    NotADirectory(String),
+    #[error("machines deploy {0} as a file, and this is a directory; to replace it, add `allow_kind_change=true`")]
+    NotAFile(String),
+    #[error(
+        "machines deploy {0}, and the content is empty; to publish it anyway, pass --allow-empty or `allow_empty=true`"
+    )]
+    Empty(String),
+    #[error("machines deploy {0}, and would ignore a second file with that name; add a version with `PUT /names/{0}`")]
+    SecondFile(Name),
 }
 
 /// The content of a request, once its target is locked.
@@ -151,6 +189,9 @@ impl Request {
             note: Note::default(),
             promotes: None,
             key: None,
+            is_deployed: false,
+            is_name_deployed: false,
+            allows: Allowances::default(),
         }
     }
 }
@@ -183,7 +224,11 @@ impl Store {
         {
             return Ok(Box::pin(self.commit_in_group(host, request, content, object)).await?);
         }
-        self.change(object, move |inner, sql| inner.commit(sql, &request, content)).await
+        let outcome = self.change(object, move |inner, sql| inner.commit(sql, &request, content)).await?;
+        if outcome.operation.is_some() {
+            self.inner.wake_announcer();
+        }
+        Ok(outcome)
     }
 
     /// Runs the checks of [`Self::commit`] before an upload. Without its `hash`, the content counts as new.
@@ -194,7 +239,7 @@ impl Store {
         // A transaction, because locking a name applies the deletions that only the peers remember.
         self.change(None, move |inner, sql| {
             let (latest, released) = inner.lock_target(sql, &request)?;
-            inner.plan(sql, &request, latest, hash, None)?;
+            inner.plan(sql, &request, latest, hash, None)?.refuse_withdrawn()?;
             Ok(Committed::unchanged(()).releasing(released))
         })
         .await
@@ -262,7 +307,13 @@ impl StoreInner {
         let (latest, released) = self.lock_target(sql, request)?;
         let source = Source::of(sql, content, latest.as_ref())?;
         let plan = self.plan(sql, request, latest.clone(), Some(source.hash()), source.upload())?;
-        Ok(self.apply(sql, request, latest, source, plan)?.releasing(released))
+        plan.refuse_withdrawn()?;
+        source.check_shape(request, latest.as_ref())?;
+
+        let member = Member::of(sql, request, latest.as_ref(), &source, &plan)?;
+        let committed = self.apply(sql, request, latest, source, plan)?.releasing(released);
+        let operation = self.record_release(sql, &[(member, committed.value())])?;
+        Ok(committed.map(|outcome| Outcome { operation, ..outcome }))
     }
 
     fn apply(
@@ -271,7 +322,7 @@ impl StoreInner {
         request: &Request,
         latest: Option<FileRecord>,
         source: Source,
-        Plan { step, readers }: Plan,
+        Plan { step, readers, .. }: Plan,
     ) -> Result<Committed<Outcome>, CommitError> {
         let ends_rollout = matches!(step, Step::Create(..) | Step::Update(_) | Step::Keep(_));
         if !matches!(step, Step::Repeat(_))
@@ -417,7 +468,7 @@ impl NewContent {
 
 impl Outcome {
     fn new(file: FileRecord, effect: Effect) -> Self {
-        Self { file, effect, is_replayed: false }
+        Self { file, effect, is_replayed: false, operation: None }
     }
 }
 

@@ -16,16 +16,17 @@ use crate::store::error::StoreError;
 pub struct DeploymentChanges {
     /// Replaces the versions of a file that a machine runs. It has several if it deploys a name at several paths.
     pub live: BTreeMap<(PeerId, FileId), BTreeSet<Version>>,
-    /// Each with the machines that have failed.
-    pub outcomes: BTreeMap<(FileId, Version), (Outcome, Vec<PeerId>)>,
+    pub outcomes: BTreeMap<(FileId, Version), VersionResults>,
 }
 
 /// The recorded deployment results of a version.
 #[derive(Debug, Clone, Default)]
 pub struct VersionResults {
-    pub outcome: Option<Outcome>,
+    pub outcome: Outcome,
     /// The machines that have failed, unless release 0.3.0 recorded the outcome.
     pub failed: Vec<PeerId>,
+    /// The machines on which it went live, and became unhealthy later.
+    pub unhealthy: Vec<PeerId>,
 }
 
 impl DeploymentChanges {
@@ -51,14 +52,23 @@ impl DeploymentChanges {
                                  THEN excluded.offline > outcomes.offline
                                  ELSE excluded.live + excluded.failed >= outcomes.live + outcomes.failed
                                       OR excluded.failed > outcomes.failed END";
-        let name = "INSERT INTO failures (file, version, machines)
-                    SELECT file, version, ?5 FROM outcomes WHERE file = ?1 AND version = ?2 AND live = ?3 AND failed = ?4
-                    ON CONFLICT (file, version) DO UPDATE SET machines = ?5";
-        self.outcomes.iter().try_for_each(|((file, version), (outcome, machines))| {
-            let [live, failed, offline] = [outcome.live, outcome.failed, outcome.offline].map(i64::from);
-            sql.submit(upsert, params![file.as_str(), to_column(version.0), live, failed, offline])?;
-            let machines = serde_json::to_string(machines).map_err(encoding_error)?;
-            sql.submit(name, params![file.as_str(), to_column(version.0), live, failed, machines])
+        // `outcomes` and `failures` count an unhealthy machine as failed, and `relapses` tells the two apart.
+        let name = |table| {
+            format!(
+                "INSERT INTO {table} (file, version, machines)
+                 SELECT file, version, ?5 FROM outcomes WHERE file = ?1 AND version = ?2 AND live = ?3 AND failed = ?4
+                 ON CONFLICT (file, version) DO UPDATE SET machines = ?5"
+            )
+        };
+        self.outcomes.iter().try_for_each(|((file, version), VersionResults { outcome, failed, unhealthy })| {
+            let [good, bad, offline] = [outcome.good(), outcome.bad(), outcome.offline].map(i64::from);
+            sql.submit(upsert, params![file.as_str(), to_column(version.0), good, bad, offline])?;
+
+            for (table, machines) in [("failures", &[&failed[..], unhealthy].concat()), ("relapses", unhealthy)] {
+                let machines = serde_json::to_string(machines).map_err(encoding_error)?;
+                sql.submit(&name(table), params![file.as_str(), to_column(version.0), good, bad, machines])?;
+            }
+            Ok(())
         })
     }
 }
@@ -82,23 +92,31 @@ impl Store {
     ) -> Result<BTreeMap<Version, VersionResults>, StoreError> {
         let read = move |sql: &dyn Sql| {
             let range = params![file.as_str(), to_column(versions.start().0), to_column(versions.end().0)];
-            let mut results: BTreeMap<_, VersionResults> = BTreeMap::new();
-            let select = "SELECT version, live, failed, offline FROM outcomes
-                          WHERE file = ?1 AND version >= ?2 AND version <= ?3";
-            sql.for_each(select, range, &mut |row| {
-                let outcome = Outcome { live: row.get(1)?, failed: row.get(2)?, offline: row.get(3)? };
-                results.entry(version(row, 0)?).or_default().outcome = Some(outcome);
-                Ok(())
-            })?;
-            let select = "SELECT version, machines FROM failures WHERE file = ?1 AND version >= ?2 AND version <= ?3";
-            sql.for_each(select, range, &mut |row| {
-                results.entry(version(row, 0)?).or_default().failed = row.json(1)?;
-                Ok(())
-            })?;
-            Ok::<_, DbError>(results)
+            let select =
+                "SELECT o.version, o.live, o.failed, o.offline, coalesce(f.machines, '[]'), coalesce(r.machines, '[]')
+                          FROM outcomes o
+                          LEFT JOIN failures f ON f.file = o.file AND f.version = o.version
+                          LEFT JOIN relapses r ON r.file = o.file AND r.version = o.version
+                          WHERE o.file = ?1 AND o.version >= ?2 AND o.version <= ?3";
+            sql.all(select, range, |row| Ok((version(row, 0)?, results(row)?))).map(BTreeMap::from_iter)
         };
         Ok(self.db.read(read).await?)
     }
+}
+
+fn results(row: &dyn Row) -> Result<VersionResults, DbError> {
+    let relapsed: BTreeSet<PeerId> = row.json(5)?;
+    let (unhealthy, failed): (Vec<_>, _) =
+        row.json::<Vec<PeerId>>(4)?.into_iter().partition(|id| relapsed.contains(id));
+
+    let count = u32::try_from(unhealthy.len()).unwrap_or(u32::MAX);
+    let outcome = Outcome {
+        live: row.get::<u32>(1)?.saturating_add(count),
+        unhealthy: count,
+        failed: row.get::<u32>(2)?.saturating_sub(count),
+        offline: row.get(3)?,
+    };
+    Ok(VersionResults { outcome, failed, unhealthy })
 }
 
 fn version(row: &dyn Row, index: usize) -> Result<Version, DbError> {

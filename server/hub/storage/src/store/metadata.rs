@@ -362,6 +362,7 @@ pub(super) fn release_blobs(sql: &dyn Sql, file: &FileId) -> Result<Vec<ContentH
     sql.submit("DELETE FROM shares WHERE file = ?1", file)?;
     sql.submit("DELETE FROM outcomes WHERE file = ?1", file)?;
     sql.submit("DELETE FROM failures WHERE file = ?1", file)?;
+    sql.submit("DELETE FROM relapses WHERE file = ?1", file)?;
     // The next step ends an active one.
     sql.submit("DELETE FROM rollouts WHERE file = ?1 AND is_active = 0", file)?;
     Ok(blobs)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use grapevine_base::clock;
-use grapevine_control::wire::releases::{AbortedOut, Note};
+use grapevine_control::wire::releases::{AbortedOut, Note, Origin};
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_sqlite::DbError;
 use shared::format::printable;
@@ -25,6 +25,11 @@ pub struct VersionNotes {
 }
 
 impl Store {
+    /// Returns the message with which the content of a version was published. The caller checks access to the file.
+    pub async fn message_of(&self, file: FileId, version: Version) -> Result<Option<String>, StoreError> {
+        Ok(self.db.read(move |sql| message_of(sql, &file, version)).await?)
+    }
+
     /// Returns the notes of those `versions` of a file that have any. The caller checks access to the file.
     pub async fn notes(
         &self,
@@ -64,6 +69,18 @@ impl Store {
 pub(super) fn of_version(sql: &dyn Sql, file: &FileId, version: Version) -> Result<Note, DbError> {
     let select = "SELECT note FROM version_notes WHERE file = ?1 AND version = ?2";
     Ok(sql.all(select, params![file.as_str(), to_column(version.0)], |row| row.json(0))?.pop().unwrap_or_default())
+}
+
+/// A rollback of Grapevine 0.7.0 has no message, and leads to the version that has.
+pub(super) fn message_of(sql: &dyn Sql, file: &FileId, mut version: Version) -> Result<Option<String>, DbError> {
+    loop {
+        match of_version(sql, file, version)? {
+            Note { message: None, origin: Some(Origin::Rollback { version: earlier }), .. } if earlier < version.0 => {
+                version = Version(earlier);
+            }
+            note => return Ok(note.message),
+        }
+    }
 }
 
 pub(super) fn of_rollout(sql: &dyn Sql, Rollout { candidate, .. }: &Rollout) -> Result<Note, DbError> {

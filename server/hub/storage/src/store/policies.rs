@@ -7,6 +7,8 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use grapevine_base::identity::{Key, peer_id_of, verify_bound};
 use grapevine_base::names::QualifiedName;
+use grapevine_control::rollout::record::{Asker, Record};
+use grapevine_control::wire::operation::{OperationKind, Subject};
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::PolicyRecord;
 use grapevine_sqlite::DbError;
@@ -18,7 +20,7 @@ use crate::sql::{Sql, encoding_error, params};
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
 use crate::store::precondition::Precondition;
-use crate::store::{Store, lock_if_owner, names, search};
+use crate::store::{Store, StoreInner, lock_if_owner, names, search};
 
 impl Store {
     /// The caller checks access to the file.
@@ -35,11 +37,13 @@ impl Store {
         file: FileId,
         user: UserId,
         policy: Option<Policy>,
+        asker: Asker,
     ) -> Result<FileRecord, StoreError> {
         let inner = Arc::clone(&self.inner);
         let set = move |sql: &dyn Sql| {
             let latest = lock_if_owner(sql, &file, &user, &Precondition::ANY)?;
             change(sql, &inner.key, file, policy.as_ref())?;
+            inner.record_policy(sql, &latest.owner, &latest.name, policy, asker)?;
             Ok(latest)
         };
         self.db.write(set).await
@@ -55,19 +59,25 @@ impl Store {
     }
 
     /// Sets or clears the policy of a name, which need not have a version yet.
-    pub async fn set_named_policy(&self, name: QualifiedName, policy: Option<Policy>) -> Result<(), StoreError> {
+    pub async fn set_named_policy(
+        &self,
+        name: QualifiedName,
+        policy: Option<Policy>,
+        asker: Asker,
+    ) -> Result<(), StoreError> {
         let inner = Arc::clone(&self.inner);
         let set = move |sql: &dyn Sql| {
             let file = names::lock_named(sql, &name)?;
             sql.submit("DELETE FROM meta WHERE key = ?1", params![pending_key(&name)])?;
-            match (file, policy) {
+            match (file, &policy) {
                 (Some(file), policy) => change(sql, &inner.key, file.id, policy.as_ref()),
                 (None, Some(policy)) => {
                     let json = serde_json::to_string(&policy).map_err(encoding_error)?;
                     sql.submit("INSERT INTO meta (key, value) VALUES (?1, ?2)", params![pending_key(&name), json])
                 }
                 (None, None) => Ok(()),
-            }
+            }?;
+            inner.record_policy(sql, &name.owner, name.name.as_str(), policy, asker)
         };
         Ok(self.db.write(set).await?)
     }
@@ -102,6 +112,26 @@ impl Store {
             }
         }
         Ok(has_changed)
+    }
+}
+
+impl StoreInner {
+    fn record_policy(
+        &self,
+        sql: &dyn Sql,
+        owner: &UserId,
+        name: &str,
+        policy: Option<Policy>,
+        asker: Asker,
+    ) -> Result<(), DbError> {
+        // No machine can deploy such a user's names, and their `OWNER/NAME` would be taken for another user's.
+        if owner.as_str().contains('/') {
+            return Ok(());
+        }
+        let mut record = Record::new(OperationKind::Policy, asker);
+        record.operation.subject = Some(Subject { name: format!("{owner}/{name}"), ..Subject::default() });
+        record.operation.policy = policy;
+        self.begin_operation(sql, record).map(drop)
     }
 }
 

@@ -1,17 +1,21 @@
 //! Reads what the catalogue knows about deployed names.
 
+use std::collections::BTreeMap;
+
 use grapevine_base::clock;
+use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_control::wire::trial::RolloutId;
 use grapevine_sqlite::DbError;
-use shared::ids::FileId;
+use shared::ids::{FileId, Version};
 use shared::wire::labels::Labels;
 
-use crate::sql::{Row, Sql, params};
+use crate::sql::{Row, Sql, params, to_column};
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
+use crate::store::operations::{self, Topic};
 use crate::store::status::FileScope;
 use crate::store::{Store, notes, policies, readers, rollouts};
 
@@ -24,8 +28,14 @@ pub struct Release {
     pub rollout: Option<Rollout>,
     /// The rollout that has published the latest version.
     pub promoted: Option<RolloutId>,
+    /// The rollout on top of the latest version whose candidate has been discarded.
+    pub discarded: Option<Rollout>,
     /// The note of `rollout`, or else of the latest version.
     pub note: Note,
+    /// The name's latest push, promotion, rollback or discard. A change without an operation may have followed it.
+    pub operation: Option<Record>,
+    /// The messages of the latest version, and of those that machines run.
+    pub messages: BTreeMap<Version, String>,
 }
 
 impl Release {
@@ -72,11 +82,26 @@ pub(super) fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbEr
     let rollout = rollouts::load(sql, &latest.id)?;
     let promoted =
         rollout.as_ref().filter(|it| it.state == State::Promoted(latest.version)).map(|it| it.candidate.rollout);
-    let rollout = rollout.filter(|rollout| rollout.candidate.base == latest.version && rollout.keeps_candidate());
+    let mut rollout = rollout.filter(|rollout| rollout.candidate.base == latest.version);
+    let discarded = rollout.take_if(|it| !it.keeps_candidate()).filter(Rollout::is_undone);
     let note = match &rollout {
         Some(rollout) => notes::of_rollout(sql, rollout)?,
         None => notes::of_version(sql, &latest.id, latest.version)?,
     };
     let readers = readers::of_file(sql, &latest.id)?;
-    Ok(Release { policy: policies::load(sql, &latest.id)?, readers, latest, rollout, promoted, note })
+    let policy = policies::load(sql, &latest.id)?;
+    let operation = operations::latest_change(sql, &Topic::named(&latest.owner, &latest.name))?;
+    let messages = messages(sql, &latest)?;
+    Ok(Release { latest, policy, readers, rollout, promoted, discarded, note, operation, messages })
+}
+
+fn messages(sql: &dyn Sql, latest: &FileRecord) -> Result<BTreeMap<Version, String>, DbError> {
+    let select = "SELECT DISTINCT version FROM live_versions WHERE file = ?1 AND version <> ?2";
+    let live = sql.all(select, params![latest.id.as_str(), to_column(latest.version.0)], |row| row.unsigned(0))?;
+
+    let mut messages = BTreeMap::new();
+    for version in live.into_iter().map(Version).chain([latest.version]) {
+        messages.extend(notes::message_of(sql, &latest.id, version)?.map(|message| (version, message)));
+    }
+    Ok(messages)
 }

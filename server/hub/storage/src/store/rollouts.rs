@@ -1,12 +1,11 @@
 //! Stores staged rollouts. A file has at most one.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+
 use std::time::Instant;
 
 use grapevine_control::rollout::gate::{Coordination, Ledger, end_stale_rollouts};
-use grapevine_control::wire::notification::Notification;
-use grapevine_control::wire::releases::Note;
+
 use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
 use grapevine_control::wire::set::Tie;
 use grapevine_sqlite::DbError;
@@ -16,19 +15,10 @@ use crate::sql::{Sql, encoding_error, params, to_column};
 use crate::store::catalogue::Committed;
 use crate::store::error::StoreError;
 use crate::store::metadata::{self, FileRecord};
-use crate::store::{Store, StoreInner, announcements, candidate_blob, notes, orders, turns};
+use crate::store::{Store, StoreInner, candidate_blob, notes, orders, turns};
 
 /// Key in `meta` for the [`Pulse`].
 const PULSE: &str = "rollout_pulse";
-
-/// Supplies the notification that is committed together with a rollout's change of state.
-pub trait RolloutAnnouncer: Send + Sync {
-    /// Runs inside the transaction, so it must not use the store.
-    fn message(&self, rollout: &Rollout, note: Note) -> Option<Notification>;
-    fn receiver_count(&self) -> usize;
-    /// Runs after a transaction that has stored a message.
-    fn committed(&self);
-}
 
 /// The latest rollouts of all files, for metrics.
 #[derive(Debug, Clone, Copy, Default)]
@@ -123,22 +113,17 @@ impl Store {
             // The first member speaks for its set.
             changes.retain(|(rollout, _)| !rollout.is_follower());
             changes.iter().try_for_each(|(rollout, _)| orders::add_set(sql, &promoted_set(&after, rollout)))?;
-            let has_messages = inner.store_messages(sql, changes)?;
+            let has_messages = inner.store_messages(sql, |announcer| {
+                changes.into_iter().filter_map(|(rollout, note)| announcer.of_rollout(&rollout, note)).collect()
+            })?;
             Ok::<_, StoreError>(committed.map(|()| (after, result, has_messages)))
         });
 
         let (after, result, has_messages) = stepped.await?;
-        if has_messages && let Some(announcer) = self.inner.announcer() {
-            announcer.committed();
+        if has_messages {
+            self.inner.wake_announcer();
         }
         Ok((after, result))
-    }
-
-    /// Announces this host's changes for as long as the caller keeps `announcer`. The reference is weak, because an
-    /// announcer holds the store.
-    pub fn announce_rollouts_with<A: RolloutAnnouncer + 'static>(&self, announcer: &Arc<A>) {
-        let announcer: Weak<A> = Arc::downgrade(announcer);
-        *self.inner.announcer.lock() = Some(announcer);
     }
 
     pub async fn rollout_summary(&self) -> Result<RolloutSummary, StoreError> {
@@ -162,27 +147,6 @@ impl Store {
 }
 
 impl StoreInner {
-    fn announcer(&self) -> Option<Arc<dyn RolloutAnnouncer>> {
-        self.announcer.lock().as_ref().and_then(Weak::upgrade)
-    }
-
-    /// Returns whether it has stored any. Call it last: other transactions also lock their files before the backlogs.
-    fn store_messages(&self, sql: &dyn Sql, changes: Vec<(Rollout, Note)>) -> Result<bool, DbError> {
-        let Some(announcer) = self.announcer() else { return Ok(false) };
-        let messages: Vec<_> =
-            changes.into_iter().filter_map(|(rollout, note)| announcer.message(&rollout, note)).collect();
-        if messages.is_empty() {
-            return Ok(false);
-        }
-
-        announcements::change_backlogs(sql, |backlogs, _now_ms| {
-            for message in &messages {
-                backlogs.push(announcer.receiver_count(), message);
-            }
-        })?;
-        Ok(true)
-    }
-
     fn update_rollout(
         &self,
         sql: &dyn Sql,
@@ -203,6 +167,7 @@ impl StoreInner {
         }
         if before.is_open() && !rollout.is_open() {
             notes::end_rollout(sql, rollout)?;
+            self.follow_rollout(sql, rollout)?;
         }
         if before.keeps_candidate() && !rollout.keeps_candidate() {
             committed = committed.releasing(self.schedule_deletion(sql, candidate_blob::release(sql, &file)?)?);

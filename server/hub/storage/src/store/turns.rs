@@ -1,8 +1,11 @@
 //! Stores the turns of files, and the holds of machines.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use grapevine_control::rollout::gate::Ledger;
+use grapevine_control::rollout::record::{Asker, Record};
+use grapevine_control::wire::operation::{OperationId, OperationKind, OperationMachine};
 use grapevine_control::wire::order::StandingOrders;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
@@ -74,22 +77,37 @@ impl Store {
         Ok(())
     }
 
-    /// Stores `hold` with a time after its own and after that of the machine's previous one, and returns it.
-    pub async fn set_hold(&self, machine: PeerId, mut hold: Hold) -> Result<Hold, StoreError> {
+    /// Stores `hold` with a time after its own and after that of the machine's previous one, and returns it with its operation.
+    pub async fn set_hold(&self, machine: OperationMachine, hold: Hold) -> Result<(Hold, OperationId), StoreError> {
+        let inner = Arc::clone(&self.inner);
         let write = move |sql: &dyn Sql| {
-            let machine = machine.to_string();
-            sql.lock(format_args!("hold {machine}"))?;
-            let select = "SELECT hold FROM holds WHERE machine = ?1";
-            let previous: Hold = sql.optional(select, params![machine], |row| row.json(0))?.unwrap_or_default();
-            let after_ms = previous.mark.at_ms.max(hold.mark.at_ms).saturating_add(1);
-            hold.mark = HoldMark { at_ms: sql.now_ms()?.max(after_ms), ..hold.mark };
-            let upsert =
-                "INSERT INTO holds (machine, hold) VALUES (?1, ?2) ON CONFLICT (machine) DO UPDATE SET hold = ?2";
-            sql.submit(upsert, params![machine, serde_json::to_string(&hold).map_err(encoding_error)?])?;
-            Ok::<_, DbError>(hold)
+            let hold = replace_hold(sql, machine.id, hold)?;
+            let kind = if hold.mark.is_held { OperationKind::Hold } else { OperationKind::Unhold };
+            let mut record =
+                Record::new(kind, Asker { user: hold.user.clone(), message: hold.message.clone(), is_now: false });
+            record.operation.machine = Some(machine);
+            inner.begin_operation(sql, record).map(|id| (hold, id))
         };
         Ok(self.db.write(write).await?)
     }
+
+    /// Stores the end of a hold, whose mark tells the machine that it has lost its slots.
+    pub async fn revoke_slots(&self, machine: PeerId) -> Result<(), StoreError> {
+        Ok(self.db.write(move |sql| replace_hold(sql, machine, Hold::default()).map(drop)).await?)
+    }
+}
+
+fn replace_hold(sql: &dyn Sql, machine: PeerId, mut hold: Hold) -> Result<Hold, DbError> {
+    let machine = machine.to_string();
+    sql.lock(format_args!("hold {machine}"))?;
+    let select = "SELECT hold FROM holds WHERE machine = ?1";
+    let previous: Hold = sql.optional(select, params![machine], |row| row.json(0))?.unwrap_or_default();
+    let after_ms = previous.mark.at_ms.max(hold.mark.at_ms).saturating_add(1);
+    hold.mark = HoldMark { at_ms: sql.now_ms()?.max(after_ms), ..hold.mark };
+
+    let upsert = "INSERT INTO holds (machine, hold) VALUES (?1, ?2) ON CONFLICT (machine) DO UPDATE SET hold = ?2";
+    sql.submit(upsert, params![machine, serde_json::to_string(&hold).map_err(encoding_error)?])?;
+    Ok(hold)
 }
 
 pub(super) fn load_all(sql: &dyn Sql) -> Result<Vec<(FileId, Turns)>, DbError> {

@@ -5,20 +5,27 @@ use std::cmp::Reverse;
 use shared::format::{counted, listed, printable};
 
 use crate::wire::deploy_report::waiting_for;
-use crate::wire::facts::{
-    ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Operation, OperationKind, OperationState,
-    Purpose, RunCount,
-};
+use crate::wire::facts::{ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Purpose, RunCount};
 use crate::wire::machine::RunningOut;
 use crate::wire::vitals::Step;
 use crate::wire::wait::{WAITING, Wait, WaitReason};
 
-fn joined(parts: impl IntoIterator<Item = Option<String>>, separator: &str) -> String {
+/// A message beside a release is cut after this many characters, which fit the hash of a Git commit.
+const MAX_MESSAGE_CHARS: usize = 50;
+
+pub(in crate::wire) fn joined(parts: impl IntoIterator<Item = Option<String>>, separator: &str) -> String {
     printable(&parts.into_iter().flatten().collect::<Vec<_>>().join(separator))
 }
 
-fn first_line(text: &str) -> &str {
+pub(in crate::wire) fn first_line(text: &str) -> &str {
     text.lines().next().unwrap_or_default()
+}
+
+/// Adds the start of a release's message to its `label`, as in `v3 "fix the cart"`.
+pub fn with_message(label: String, message: Option<&str>) -> String {
+    let Some(line) = message.map(first_line) else { return label };
+    let start: String = line.chars().take(MAX_MESSAGE_CHARS).collect();
+    printable(&format!("{label} \"{start}{}\"", if start.len() < line.len() { "…" } else { "" }))
 }
 
 impl HealthState {
@@ -178,70 +185,15 @@ impl FleetFacts {
         let has_names = self.has_names();
         let of_name = |counts: &[RunCount]| {
             let name = if has_names { counts.first().map(|it| it.release.name.clone()) } else { None };
-            let releases = counts.iter().map(|it| Some(format!("{} on {}", it.release.label(), it.machines)));
+            let releases = counts.iter().map(|it| {
+                Some(format!("{} on {}", with_message(it.release.label(), it.message.as_deref()), it.machines))
+            });
             Some(joined([name, Some(joined(releases, ", "))], " "))
         };
 
         let nothing = self.runs.is_empty().then(|| "nothing".to_owned());
-        let marks = [(self.held, "held"), (self.drifted, "drifted")];
+        let marks = [(self.failed, "failed to update"), (self.held, "held"), (self.drifted, "drifted")];
         let marks = marks.map(|(count, mark)| (count > 0).then(|| format!("{count} {mark}")));
         joined(self.runs_by_name().map(of_name).chain([nothing]).chain(marks), "; ")
-    }
-}
-
-impl Operation {
-    /// Returns a phrase such as `rollout of v4`. With `has_names`, it names the artifact.
-    pub fn title(&self, has_names: bool) -> String {
-        let subject = self.subject.as_ref();
-        let name = match subject {
-            Some(subject) if has_names => format!("{} ", subject.name),
-            Some(_) | None => String::new(),
-        };
-        let release = subject.map_or_else(|| "another artifact".to_owned(), |it| format!("{name}v{}", it.version));
-        printable(&match (self.kind, subject.and_then(|it| it.restored)) {
-            (OperationKind::Rollout, _) => format!("rollout of {release}"),
-            (OperationKind::Rollback, Some(restored)) => format!("rollback to {name}v{restored}, as {release}"),
-            (OperationKind::Rollback, None) => format!("rollback of {release}"),
-            (OperationKind::Update, _) => format!("update to {release}"),
-            (OperationKind::Restart, _) => "restart".to_owned(),
-            (OperationKind::Drain, _) => "drain".to_owned(),
-        })
-    }
-
-    /// Returns a phrase such as `stage 2 of 3; passed on 1 of 12; updating web-2`. `obstacle` words its `wait` or `halt`,
-    /// whose remedy is a command in a terminal and a button in the dashboard.
-    pub fn progress(&self, obstacle: Option<String>) -> String {
-        let group = |words: &str, names: &[String]| (!names.is_empty()).then(|| format!("{words} {}", listed(names)));
-        let stage = self.stage.map(|(stage, count)| format!("stage {stage} of {count}"));
-        let place = stage.as_ref().map(|stage| format!(" in {stage}")).unwrap_or_default();
-        let reason = self.reason.as_deref().map(|reason| first_line(reason).to_owned());
-        let Self { done, total, .. } = self;
-        let share =
-            if stage.is_some() { format!("passed on {done} of {total}") } else { format!("{done} of {total} done") };
-
-        let verb = match self.kind {
-            OperationKind::Restart => "restarting",
-            OperationKind::Drain => "draining",
-            OperationKind::Rollout | OperationKind::Rollback | OperationKind::Update => "updating",
-        };
-        let active = group(verb, &self.active);
-        let reverting = group("reverting", &self.reverting);
-        let failed = group("failed on", &self.failed);
-        let absent = group("waiting for the return of", &self.absent);
-
-        let parts = match self.state {
-            OperationState::Failed => vec![Some(joined([failed, reason], ": ")), reverting, obstacle],
-            OperationState::Blocked => vec![obstacle.or(Some("blocked".to_owned()))],
-            OperationState::Paused => {
-                vec![Some(joined([Some(format!("paused{place}")), reason], ", because ")), Some(share), active, failed]
-            }
-            OperationState::Running => vec![stage, Some(share), active, reverting, failed, absent],
-            OperationState::Aborted => {
-                vec![Some(joined([Some(format!("aborted{place}")), reason], ": ")), reverting, obstacle]
-            }
-            OperationState::Incomplete | OperationState::Unknown => vec![Some(share), absent],
-            OperationState::Finished => vec![Some("finished".to_owned())],
-        };
-        joined(parts, "; ")
     }
 }

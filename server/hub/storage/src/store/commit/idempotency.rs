@@ -79,7 +79,8 @@ pub(super) fn replay(
     if let Effect::Staged(rollout) = &mut effect {
         catch_up(sql, rollout)?;
     }
-    Ok(Some(Outcome { file, effect, is_replayed: true }))
+    let outcome = Outcome { file, effect, is_replayed: true, operation: None };
+    Ok(Some(Outcome { operation: super::operation::find(sql, &outcome)?, ..outcome }))
 }
 
 fn outcome(row: &dyn Row) -> Result<(FileRecord, Effect), DbError> {

@@ -3,24 +3,60 @@
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_base::unicode::nfc;
 use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::releases::Origin;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::set::Tie;
 use grapevine_control::wire::trial::RolloutId;
 use shared::ids::{ContentHash, FileId, Version};
+use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::labels::Labels;
 
 use crate::sql::Sql;
-use crate::store::commit::{CommitError, Request, Staging, Target};
+use crate::store::commit::{CommitError, Request, Source, Staging, Target};
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::precondition::{Precondition, Versions};
 use crate::store::readers::{self, ReadersError};
-use crate::store::{NewContent, StoreInner, lock_if_owner, names, new_file_id, policies, rollouts, search};
+use crate::store::{
+    NewContent, StoreInner, lock_if_owner, names, new_file_id, policies, rollouts, search, withdrawals,
+};
 
 pub(super) struct Plan {
     pub(super) step: Step,
     /// The readers of the new version, unless it inherits them.
     pub(super) readers: Option<Labels>,
+    /// If the content is withdrawn and the request does not allow that, the name and the version of the rollback.
+    pub(super) withdrawn: Option<(String, Version)>,
+}
+
+impl Plan {
+    pub(super) fn refuse_withdrawn(&self) -> Result<(), CommitError> {
+        self.withdrawn.clone().map_or(Ok(()), |(name, rollback)| Err(CommitError::Withdrawn(name, rollback)))
+    }
+}
+
+impl Request {
+    pub(super) fn is_rollback(&self) -> bool {
+        matches!(self.note.origin, Some(Origin::Rollback { .. }))
+    }
+}
+
+impl Source {
+    /// Refuses content that would take the place of a deployed release, but hardly work as one.
+    pub(super) fn check_shape(&self, request: &Request, latest: Option<&FileRecord>) -> Result<(), CommitError> {
+        let is_guarded =
+            |it: &&FileRecord| request.is_deployed && !request.is_rollback() && it.content != Some(self.hash());
+        let Some(latest) = latest.filter(is_guarded) else { return Ok(()) };
+        let new = self.fill(latest.clone());
+
+        let refusal = match [latest, &new].map(|it| it.content_type == MEDIA_TYPE) {
+            [true, false] if !request.allows.kind_change => CommitError::NotADirectory,
+            [false, true] if !request.allows.kind_change => CommitError::NotAFile,
+            _ if new.size_bytes == 0 && !request.allows.empty => CommitError::Empty,
+            _ => return Ok(()),
+        };
+        Err(refusal(new.name))
+    }
 }
 
 /// The same for all members of a set.
@@ -72,6 +108,30 @@ impl StoreInner {
         hash: Option<ContentHash>,
         upload: Option<&NewContent>,
     ) -> Result<Plan, CommitError> {
+        let (step, readers) = self.plan_step(sql, request, latest, hash, upload)?;
+
+        if let Some(new) = upload.filter(|_| request.is_name_deployed) {
+            refuse_second_file(sql, request, &step, new)?;
+        }
+        let withdrawn = match (&step, hash) {
+            (Step::Update(latest) | Step::Stage(latest, _), Some(hash))
+                if !request.allows.withdrawn && !request.is_rollback() =>
+            {
+                withdrawals::withdrawn_by(sql, latest, hash, request.is_deployed)?.map(|by| (latest.name.clone(), by))
+            }
+            _ => None,
+        };
+        Ok(Plan { step, readers, withdrawn })
+    }
+
+    fn plan_step(
+        &self,
+        sql: &dyn Sql,
+        request: &Request,
+        latest: Option<FileRecord>,
+        hash: Option<ContentHash>,
+        upload: Option<&NewContent>,
+    ) -> Result<(Step, Option<Labels>), CommitError> {
         if let Some(expected) = &request.if_changed_at {
             let release = latest.clone().map(|latest| crate::store::releases::release(sql, latest)).transpose()?;
             if *expected != release.map_or_default(|release| release.changed_at()) {
@@ -96,13 +156,13 @@ impl StoreInner {
                 return Err(ReadersError::Renamed.into());
             }
             if let Some(step) = plan_rollout(sql, request, latest, hash, readers.is_some())? {
-                return Ok(Plan { step, readers });
+                return Ok((step, readers));
             }
         }
         if let (Target::Name { may_create, .. }, Some(name)) = (&request.target, &name)
             && let Some(step) = self.plan_name(sql, name, *may_create, &request.precondition, latest.as_ref())?
         {
-            return Ok(Plan { step, readers });
+            return Ok((step, readers));
         }
         let step = match (latest, replacement) {
             (None, _) => Step::Create(new_file_id()?, Version::FIRST),
@@ -120,7 +180,7 @@ impl StoreInner {
                 }
             }
         };
-        Ok(Plan { step, readers })
+        Ok((step, readers))
     }
 
     /// Plans the file that the catalogue lacks for `name`. Returns `None` if the name refers to `latest`.
@@ -145,6 +205,19 @@ impl StoreInner {
         let version = last.map_or(Some(Version::FIRST), Version::next).ok_or(StoreError::NoMoreVersions)?;
         Ok(Some(Step::Create(id, version)))
     }
+}
+
+/// Refuses a new file or a rename that would give a deployed name a second file.
+fn refuse_second_file(sql: &dyn Sql, request: &Request, step: &Step, new: &NewContent) -> Result<(), CommitError> {
+    let Ok(name) = new.name.parse() else { return Ok(()) };
+    let name = QualifiedName { owner: request.user.clone(), name };
+    let first = match step {
+        Step::Create(..) => names::lock_named(sql, &name)?,
+        // A rename has locked its file, and must not lock a name after that.
+        Step::Update(latest) if nfc(&latest.name) != nfc(&new.name) => search::named(sql, &name, 1)?.pop(),
+        _ => None,
+    };
+    first.map_or(Ok(()), |_| Err(CommitError::SecondFile(name.name)))
 }
 
 /// Returns `None` if no policy applies to the content.

@@ -8,6 +8,7 @@ use shared::ids::Version;
 
 use crate::sql::{Sql, params, to_column};
 use crate::store::catalogue::Committed;
+use crate::store::commit::operation::Member;
 use crate::store::commit::plan::{Plan, Step, Terms};
 use crate::store::commit::{
     CommitError, Content, Effect, Outcome, Request, Source, Staging, idempotency, next_rollout,
@@ -63,15 +64,15 @@ impl Store {
         members: Vec<(Request, Content)>,
         machines: usize,
     ) -> Result<Vec<Outcome>, CommitError> {
-        self.change(None, move |inner, sql| {
+        let committed = self.change(None, move |inner, sql| {
             // Every transaction that locks several files takes this first, so that their order does not matter.
             sql.lock(format_args!("turns"))?;
             match replay(sql, &members)? {
                 Some(outcomes) => Ok(Committed::unchanged(outcomes)),
                 None => inner.commit_set(sql, members, machines),
             }
-        })
-        .await
+        });
+        committed.await.inspect(|_| self.inner.wake_announcer())
     }
 }
 
@@ -111,6 +112,7 @@ impl StoreInner {
                 source => source?,
             };
             let plan = self.plan(sql, &request, Some(latest.clone()), Some(source.hash()), None)?;
+            source.check_shape(&request, Some(&latest))?;
             committed = committed.releasing(released);
             planned.push(Planned { request, fingerprint, latest, source, plan });
         }
@@ -121,14 +123,20 @@ impl StoreInner {
             return Err(if has_lead { CommitError::Displaced(name) } else { CommitError::NotKept(name) });
         }
 
-        if planned.iter().any(Planned::is_changing) {
+        // A fix of one member may well need the withdrawn content of another.
+        if let Some(first) = planned.iter().find(|it| it.is_changing()) {
+            if planned.iter().all(|it| !it.is_changing() || it.plan.withdrawn.is_some()) {
+                first.plan.refuse_withdrawn()?;
+            }
             planned.iter_mut().try_for_each(|member| member.include_if_lagging(sql))?;
         }
         unite(sql, planned.iter_mut().filter(|it| it.is_changing()).collect(), machines)?;
 
+        let mut members = Vec::new();
         let mut outcomes = Vec::new();
         for Planned { request, fingerprint, latest, source, plan } in planned {
             let is_parked = parked::load(sql, &latest.id)?.is_some_and(|it| it.content == Some(source.hash()));
+            members.push(Member::of(sql, &request, Some(&latest), &source, &plan)?);
             let applied = self.apply(sql, &request, Some(latest), source, plan)?;
             if is_parked {
                 // A version or a candidate has the blob now.
@@ -140,7 +148,9 @@ impl StoreInner {
 
         let published = outcomes.iter().filter(|it| it.effect == Effect::Updated);
         orders::add_set(sql, &published.map(|it| tie_to(&it.file, it.file.version)).collect::<Vec<_>>())?;
-        Ok(committed.map(|()| outcomes))
+
+        let operation = self.record_release(sql, &members.into_iter().zip(&outcomes).collect::<Vec<_>>())?;
+        Ok(committed.map(|()| outcomes.into_iter().map(|outcome| Outcome { operation, ..outcome }).collect()))
     }
 }
 

@@ -15,7 +15,7 @@ pub(super) struct Table {
 }
 
 /// In the order of their foreign keys.
-pub(super) const TABLES: [Table; 17] = [
+pub(super) const TABLES: [Table; 20] = [
     Table {
         name: "meta",
         columns: "key, value",
@@ -40,6 +40,9 @@ pub(super) const TABLES: [Table; 17] = [
     Table { name: "live_versions", columns: "file, version, machine", filter: "" },
     Table { name: "outcomes", columns: "file, version, live, failed, offline", filter: "" },
     Table { name: "failures", columns: "file, version, machines", filter: "" },
+    Table { name: "relapses", columns: "file, version, machines", filter: "" },
+    Table { name: "operations", columns: "id, kind, is_watched, record", filter: "" },
+    Table { name: "operation_subjects", columns: "subject, id", filter: "" },
     Table { name: "turns", columns: "file, turns", filter: "" },
     Table { name: "holds", columns: "machine, hold", filter: "" },
     Table { name: "policies", columns: "file, policy", filter: "" },

@@ -1,7 +1,7 @@
 //! Commits concurrent uploads of new files in one transaction, which saves CPU time on the host and in PostgreSQL.
 //!
-//! Only a small `POST /files` without an idempotency key or readers qualifies, because one refusal would fail the whole
-//! group.
+//! Only a small `POST /files` without an idempotency key, readers or a deployed name qualifies, because one refusal would
+//! fail the whole group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,8 @@ impl Creations {
 impl NewObject {
     pub(in crate::store) fn may_join_group(&self, request: &Request) -> bool {
         // One refusal would fail the whole group.
-        let is_plain = request.key.is_none() && matches!(request.readers, Readers::Inherit);
+        let is_plain =
+            request.key.is_none() && !request.is_name_deployed && matches!(request.readers, Readers::Inherit);
         matches!(request.target, Target::NewFile) && is_plain && self.size_bytes <= MAX_GROUPED_BYTES
     }
 }

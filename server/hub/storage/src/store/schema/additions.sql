@@ -106,3 +106,30 @@ CREATE TABLE IF NOT EXISTS failures (
     machines TEXT NOT NULL,
     PRIMARY KEY (file, version)
 ) STRICT;
+
+-- The IDs of those machines in `failures` on which the version went live first, as JSON.
+CREATE TABLE IF NOT EXISTS relapses (
+    file TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    machines TEXT NOT NULL,
+    PRIMARY KEY (file, version)
+) STRICT;
+
+-- Each operation, as JSON. The other columns are derived from it.
+CREATE TABLE IF NOT EXISTS operations (
+    id INTEGER PRIMARY KEY,
+    kind TEXT NOT NULL,
+    is_watched INTEGER NOT NULL,
+    record TEXT NOT NULL
+) STRICT;
+
+CREATE INDEX IF NOT EXISTS operations_watched ON operations (id) WHERE is_watched = 1;
+
+-- The artifacts, services and machines of the operations.
+CREATE TABLE IF NOT EXISTS operation_subjects (
+    subject TEXT NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (subject, id)
+) STRICT, WITHOUT ROWID;
+
+CREATE INDEX IF NOT EXISTS operation_subjects_by_id ON operation_subjects (id);
