@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::facts::{Exception, FleetFacts, HealthState, OperationState};
+use grapevine_control::wire::facts::{Exception, FleetFacts, HealthState};
+use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::readiness::UnstreamedCondition;
 use grapevine_control::wire::release_status::{ReleaseOut, page_of};
 use grapevine_control::wire::verdict::VerdictLevel;
@@ -89,7 +90,7 @@ pub fn attention(Fetched { releases, deliveries, machines, unstreamed }: Fetched
 fn is_own_problem(ReleaseOut { facts, .. }: &ReleaseOut) -> bool {
     has_stuck_operation(facts)
         || facts.count(HealthState::NotStarted) > 0 && !facts.missing.is_empty()
-        || facts.runs_level() == VerdictLevel::Warning
+        || facts.runs_level() <= VerdictLevel::Warning
 }
 
 /// An incomplete one waits for absent machines, which are problems of their own.
@@ -105,7 +106,10 @@ fn is_ill(facts: &FleetFacts) -> bool {
 }
 
 fn covers_reports(releases: &[ReleaseOut]) -> bool {
-    let has_failed = |facts: &FleetFacts| facts.operation.as_ref().is_some_and(|it| !it.failed.is_empty());
+    let has_failed = |facts: &FleetFacts| {
+        let operation = facts.operation.as_ref().filter(|it| it.level() != VerdictLevel::Idle);
+        facts.failed > 0 || operation.is_some_and(|it| !it.failed.is_empty())
+    };
     releases.iter().any(|ReleaseOut { facts, .. }| is_ill(facts) || has_failed(facts) || facts.drifted > 0)
 }
 
@@ -232,7 +236,7 @@ fn of_release(release @ ReleaseOut { facts, .. }: &ReleaseOut) -> Problem {
     };
 
     let health = if facts.missing.is_empty() { None } else { Some(Line::health(facts)) };
-    let runs = Some(Line::runs(facts)).filter(|line| line.tone == Tone::Wait);
+    let runs = Some(Line::runs(facts)).filter(|line| line.tone <= Tone::Wait);
     let lines = [operation, health, runs];
     Problem {
         tone: lines.iter().flatten().map(|line| line.tone).min().unwrap_or(Tone::Wait),

@@ -163,7 +163,8 @@ fn label(source: &Source) -> String {
 async fn promote(session: Session, destination: Destination, source: Box<FileOut>, message: Option<String>) {
     const NOT_FOUND: u16 = 404;
     let owner = &destination.owner;
-    let body = PromoteIn { target: destination.name.clone(), version: Some(source.version), message };
+    let body =
+        PromoteIn { target: destination.name.clone(), version: Some(source.version), message, ..PromoteIn::default() };
     let changed_at = destination.release.as_ref().map_or("", |release| &release.changed_at);
     let promoted = match rest::releases::promote(owner, &source.id, &body, changed_at).await {
         Err(RestError::Refused { status: NOT_FOUND, .. }) if owner.as_str() != source.owner_id => {

@@ -83,13 +83,13 @@ async fn fetch(user: &UserId, id: &str, to: Option<u64>) -> Result<(ReleaseOut, 
 /// Says why the plan publishes nothing, if so.
 fn obstacle(RollbackPlan { action, to, .. }: &RollbackPlan) -> Option<String> {
     Some(match action {
-        RollbackAction::Publish => return None,
+        RollbackAction::Publish | RollbackAction::Choose => return None,
         RollbackAction::Join => format!("The machines are already returning to v{to}."),
         RollbackAction::NoEarlierVersion => "No earlier version is retained.".to_owned(),
         RollbackAction::NoGoodVersion => {
             "No earlier version is known to be good. Choose one in the history.".to_owned()
         }
-        RollbackAction::Discard | RollbackAction::Past | RollbackAction::NotCurrent => {
+        RollbackAction::Discard | RollbackAction::Past | RollbackAction::Ambiguous | RollbackAction::NotCurrent => {
             "The name has changed in the meantime. Look at it again.".to_owned()
         }
     })

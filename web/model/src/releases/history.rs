@@ -1,17 +1,19 @@
 //! Judges the versions of a name: how each fared, and whether it is safe to roll back to.
 
 use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
-use grapevine_control::wire::facts::{Operation, OperationState};
+use grapevine_control::wire::operation::{Operation, OperationState};
 use grapevine_control::wire::release_status::ReleaseOut;
 
 use crate::format::counted;
 use crate::releases::Tone;
 
 pub fn outcome(version: &VersionOut) -> (Tone, String) {
-    let Outcome { live, failed, offline } = version.outcome.unwrap_or_default();
+    let Outcome { live, unhealthy, failed, offline } = version.outcome.unwrap_or_default();
     let total = live + failed + offline;
+    let later = if unhealthy > 0 { format!("; {unhealthy} unhealthy later") } else { String::new() };
     match version.running {
-        _ if failed > 0 => (Tone::Bad, format!("✕ Failed on {failed} of {total}")),
+        _ if failed > 0 => (Tone::Bad, format!("✕ Failed on {failed} of {total}{later}")),
+        _ if unhealthy > 0 => (Tone::Wait, format!("Went live on {live} of {total}{later}")),
         0 if live == 0 => (Tone::Idle, "Was not live".to_owned()),
         0 => (Tone::Idle, format!("Was live on {live} of {total}")),
         running => (Tone::Idle, format!("Runs on {}", counted(running.into(), "machine"))),

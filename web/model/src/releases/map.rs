@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use grapevine_control::wire::facts::{ActivityState, HealthState, MachineFacts, OperationKind, OperationState};
+use grapevine_control::wire::facts::{ActivityState, HealthState, MachineFacts};
+use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, TrialOut};
 use shared::format::printable;
 use shared::ids::PeerId;
@@ -18,7 +19,7 @@ const BYSTANDER: Symbol = Symbol { shape: Status::Pending, tone: "idle", label: 
 pub fn foremost<'a>(candidates: impl Iterator<Item = &'a ReleaseOut>) -> Option<&'a ReleaseOut> {
     candidates.max_by_key(|release| {
         let is_reverting = release.stages.as_ref().is_some_and(|stages| !stages.reverting.is_empty());
-        let state = release.facts.operation.as_ref().filter(|it| it.kind != OperationKind::Restart).map(|it| it.state);
+        let state = release.facts.operation.as_ref().filter(|it| it.kind.is_release()).map(|it| it.state);
         (
             is_reverting || release.open_stages().is_some(),
             state == Some(OperationState::Running),

@@ -1,6 +1,7 @@
 //! Gives each of the three facts its line. The words are those of `grapevine status`.
 
-use grapevine_control::wire::facts::{FleetFacts, Operation, OperationState};
+use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::operation::{Operation, OperationState};
 use grapevine_control::wire::wait::Wait;
 
 use super::Tone;

@@ -1,10 +1,9 @@
 //! Tests of the words, order and stages in which releases are shown.
 
+use grapevine_control::rollout::last_good::{Circumstances, judge};
 use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
-use grapevine_control::wire::facts::{
-    ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Operation, OperationKind, OperationState,
-    Subject,
-};
+use grapevine_control::wire::facts::{ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts};
+use grapevine_control::wire::operation::{Operation, OperationKind, OperationState, Subject};
 use grapevine_control::wire::rollout::StagesOut;
 use grapevine_control::wire::wait::{Wait, WaitReason};
 use serde_json::{Value, json};
@@ -51,9 +50,10 @@ fn summed(release: ReleaseOut) -> ReleaseOut {
 
     let version = release.stages.as_ref().map_or(release.version, |stages| stages.version);
     let operation = Operation {
-        kind: if release.stages.is_some() { OperationKind::Rollout } else { OperationKind::Update },
+        kind: OperationKind::Push,
+        staged: release.stages.is_some(),
         state,
-        subject: Some(Subject { id: release.id.clone(), name: release.name(), version, restored: None }),
+        subject: Some(Subject { id: release.id.clone(), name: release.name(), version, ..Subject::default() }),
         stage: release.stages.as_ref().map(|stages| (stages.stage, 4)),
         done: release.count(ReleaseState::Healthy),
         total: release.total(),
@@ -207,7 +207,7 @@ fn content_that_ever_failed_is_not_a_good_version() {
     };
     let versions = [(7, "a", 0, 1), (6, "b", 1, 2), (5, "b", 3, 0), (4, "c", 0, 0), (3, "e", 3, 0), (2, "d", 3, 0)];
     let mut history: Vec<VersionOut> = serde_json::from_str(&json!(versions.map(version)).to_string()).unwrap();
-    grapevine_control::rollout::last_good::judge(&mut history, |_| 0);
+    judge(&mut history, |_| Circumstances::default());
     assert_eq!(history::last_good(&history), Some(2));
     let starting = VersionOut { outcome: None, ..history[0].clone() };
     let in_turns = release("a", &[("deploying", 1), ("ready", 1)], None);

@@ -64,7 +64,7 @@ pub fn runs(facts: &FleetFacts) -> AnyView {
     let has_names = facts.has_names();
     let of_name = |counts: &[RunCount]| {
         let newest = counts.iter().find(|it| !it.release.candidate).map(|it| it.release.version);
-        let segment = |RunCount { release, machines }: &RunCount| {
+        let segment = |RunCount { release, machines, .. }: &RunCount| {
             let kind = if Some(release.version) == newest { "newest" } else { "older" };
             let name = if has_names { printable(&release.name) + " " } else { String::new() };
             (if release.candidate { "candidate" } else { kind }, name + &release.label(), *machines)

@@ -1,7 +1,8 @@
 //! The list of deployed names, and the parts of a name's page.
 
 use grapevine_control::wire::deploy_report::Definition;
-use grapevine_control::wire::facts::{FleetFacts, OperationState};
+use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, page_of};
 use grapevine_control::wire::releases::Note;
 use leptos::prelude::*;

@@ -91,7 +91,7 @@ fn version_row(page: NamePage, all: &[VersionOut], number: u64) -> Option<AnyVie
     let version = all.get(index)?;
     let is_latest = index == 0;
     let is_base_kept = all.get(index + 1).is_none_or(|base| !base.file.pruned);
-    let has_failed = all.first()?.outcome.is_some_and(|outcome| outcome.failed > 0);
+    let has_failed = all.first()?.outcome.is_some_and(|outcome| outcome.bad() > 0);
     let good = last_good(all).filter(|_| has_failed);
     let is_kept = !version.file.pruned;
     let current = page.release.map(|release| current_outcome(version, release));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dashboard::releases::{self, Line};
 use dashboard::views;
-use grapevine_control::wire::facts::OperationState;
+use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
 use leptos::prelude::*;
