@@ -5,6 +5,7 @@ use dashboard::releases::blockage::{Remedy, describe};
 use grapevine_control::wire::wait::Wait;
 use leptos::prelude::*;
 use shared::format::printable;
+use shared::ids::UserId;
 
 use crate::components::confirm::confirmed;
 use crate::components::reactive::{flag, rows, text};
@@ -40,20 +41,20 @@ fn button(session: Session, remedy: Remedy, machine: String) -> AnyView {
         let machine = machine.clone();
         if session.may_act() {
             tasks::spawn(async move {
-                session.report(apply(remedy, &machine).await, remedy.done(&machine));
+                session.report(apply(&session.user.get_untracked(), remedy, &machine).await, remedy.done(&machine));
             });
         }
     };
     confirmed(label, remedy.consequence(), Box::new(send))
 }
 
-async fn apply(remedy: Remedy, name: &str) -> Result<(), RestError> {
+async fn apply(user: &UserId, remedy: Remedy, name: &str) -> Result<(), RestError> {
     let Some(machine) = rest::fleet::roster().await?.into_iter().find(|machine| machine.name == name) else {
         return Err(RestError::Refused { status: 404, detail: format!("{} is not in the roster.", printable(name)) });
     };
     match remedy {
-        Remedy::Undrain => rest::fleet::set_drain(machine.id, false).await,
-        Remedy::Hold => rest::fleet::set_hold(machine.id, Some("it blocked a change".to_owned())).await,
+        Remedy::Undrain => rest::fleet::set_drain(user, machine.id, false).await,
+        Remedy::Hold => rest::fleet::set_hold(user, machine.id, Some("it blocked a change".to_owned())).await,
         Remedy::Forget => rest::fleet::forget(machine.id).await,
     }
 }

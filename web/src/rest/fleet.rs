@@ -1,4 +1,5 @@
-//! Requests about machines and deliveries. They name no user, so that admins and viewers see every owner's files.
+//! Requests about machines and deliveries. Those that only read name no user, so that admins and viewers see every
+//! owner's files.
 
 use dashboard::api::RestError;
 use grapevine_control::wire::delivery::DeliveryOut;
@@ -22,18 +23,18 @@ pub(crate) async fn reporters() -> Result<Vec<dashboard::problems::Reporter>, Re
 }
 
 /// Begins a hold with this reason, or ends it.
-pub(crate) async fn set_hold(machine: PeerId, message: Option<String>) -> Result<(), RestError> {
+pub(crate) async fn set_hold(user: &UserId, machine: PeerId, message: Option<String>) -> Result<(), RestError> {
     let path = format!("/machines/{machine}/hold");
     let request = match message {
-        Some(message) => ApiRequest::without_user("PUT", &path).with_json(&HoldIn { message: Some(message) }),
-        None => ApiRequest::without_user("DELETE", &path),
+        Some(message) => ApiRequest::new("PUT", &path, user).with_json(&HoldIn { message: Some(message) }),
+        None => ApiRequest::new("DELETE", &path, user),
     };
     request.send().await.map(drop)
 }
 
-pub(crate) async fn set_drain(machine: PeerId, is_drained: bool) -> Result<(), RestError> {
+pub(crate) async fn set_drain(user: &UserId, machine: PeerId, is_drained: bool) -> Result<(), RestError> {
     let method = if is_drained { "PUT" } else { "DELETE" };
-    ApiRequest::without_user(method, &format!("/machines/{machine}/drain")).send().await.map(drop)
+    ApiRequest::new(method, &format!("/machines/{machine}/drain"), user).send().await.map(drop)
 }
 
 /// Fetches the machines that deploy `name` of `owner`. A caller that only counts them keeps the parser of [`MachineOut`] out

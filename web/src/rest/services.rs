@@ -1,7 +1,9 @@
-//! Requests about declared services. They name no user, so that admins and viewers see every owner's names.
+//! Requests about declared services. Those that only read name no user, so that admins and viewers see every
+//! owner's names.
 
 use dashboard::api::RestError;
 use grapevine_control::wire::service_status::ServiceStatus;
+use shared::ids::UserId;
 
 use crate::rest::request::{ApiRequest, all_pages, decode};
 
@@ -17,6 +19,6 @@ pub(crate) async fn get(name: &str) -> Result<ServiceStatus, RestError> {
     decode(&ApiRequest::without_user("GET", &path(name)).send().await?).await
 }
 
-pub(crate) async fn restart(name: &str) -> Result<ServiceStatus, RestError> {
-    decode(&ApiRequest::without_user("POST", &format!("{}/restart", path(name))).send().await?).await
+pub(crate) async fn restart(user: &UserId, name: &str) -> Result<ServiceStatus, RestError> {
+    decode(&ApiRequest::new("POST", &format!("{}/restart", path(name)), user).send().await?).await
 }

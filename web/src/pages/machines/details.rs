@@ -86,7 +86,7 @@ fn drain_button(session: Session, id: PeerId, machine: Memo<Option<MachineOut>>)
             ("Undrain", Remedy::Undrain.consequence(), "Ended the drain.")
         };
         let send = move || {
-            requests.act(session, done.to_owned(), async move |_| rest::fleet::set_drain(id, drains).await);
+            requests.act(session, done.to_owned(), async move |user| rest::fleet::set_drain(&user, id, drains).await);
             focus_soon("machine-title");
         };
         confirmed(label.to_owned(), consequence, Box::new(send))
@@ -106,7 +106,7 @@ fn hold_form(session: Session, id: PeerId, name: Memo<String>, is_held: Memo<boo
                 format!("{} is {}.", name.get_untracked(), if message.is_some() { "held" } else { "no longer held" });
             reason.set(String::new());
             requests.run(async move {
-                session.report(rest::fleet::set_hold(id, message).await, done);
+                session.report(rest::fleet::set_hold(&session.user.get_untracked(), id, message).await, done);
             });
         }
     };

@@ -63,7 +63,8 @@ pub(super) fn restart(session: Session, facts: Facts, service: Memo<Option<Strin
             let name = name.clone();
             if session.may_act() {
                 tasks::spawn(async move {
-                    session.report(rest::services::restart(&name).await, format!("Restarting {}.", printable(&name)));
+                    let result = rest::services::restart(&session.user.get_untracked(), &name).await;
+                    session.report(result, format!("Restarting {}.", printable(&name)));
                 });
             }
         };
