@@ -5,6 +5,10 @@ use shared::wire::rest::Problem;
 
 use crate::json;
 
+/// The publishing dialog's label for `push --again`.
+pub const AGAIN: &str = "Publish again what a rollback has withdrawn";
+const WITHDRAWN: &str = "urn:grapevine:problem:withdrawn";
+
 /// Error from a REST request or the browser operation around it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestError {
@@ -50,6 +54,7 @@ impl Permissions {
 /// Converts an HTTP error response to a [`RestError`], using the body's problem detail if it has one.
 pub fn response_error(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
+        Ok(problem) if problem.kind == WITHDRAWN => format!("{}. In the dashboard, select \"{AGAIN}\"", problem.detail),
         Ok(problem) => problem.detail,
         Err(_not_a_problem) => format!("the server returned status {status}"),
     };
@@ -114,5 +119,12 @@ mod tests {
         let problem = r#"{"type":"urn:x","title":"t","status":412,"detail":"version 2 is the latest"}"#;
         assert_eq!(response_error(412, problem).to_string(), "version 2 is the latest");
         assert_eq!(response_error(502, "<html>").to_string(), "the server returned status 502");
+    }
+
+    #[test]
+    fn refusal_of_withdrawn_content_names_the_option_of_the_dialog() {
+        let problem = r#"{"type":"urn:grapevine:problem:withdrawn","title":"t","status":409,"detail":"rolled back"}"#;
+        let expected = format!("rolled back. In the dashboard, select \"{AGAIN}\"");
+        assert_eq!(response_error(409, problem).to_string(), expected);
     }
 }

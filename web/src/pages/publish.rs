@@ -3,7 +3,7 @@
 mod destination;
 mod review;
 
-use dashboard::api::RestError;
+use dashboard::api::{AGAIN, RestError};
 use grapevine_control::wire::releases::{self, PromoteIn};
 use leptos::callback::UnsyncCallback;
 use leptos::ev::SubmitEvent;
@@ -42,6 +42,7 @@ struct Form {
     message: RwSignal<String>,
     readers: RwSignal<String>,
     is_public: RwSignal<bool>,
+    again: RwSignal<bool>,
     source: RwSignal<Option<Source>, LocalStorage>,
     step: RwSignal<Step, LocalStorage>,
     /// Counts the edits, so that the review of an earlier input is discarded.
@@ -66,6 +67,7 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         message: RwSignal::new(terms.message),
         readers: RwSignal::new(terms.readers),
         is_public: RwSignal::new(false),
+        again: RwSignal::new(false),
         source: RwSignal::new_local(source),
         step: RwSignal::new_local(Step::Editing),
         edits: StoredValue::new(0),
@@ -92,10 +94,6 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
     let is_reviewed = move || form.step.with(|step| matches!(step, Step::Reviewed(_)));
     let verb = if is_promotion { "Promote" } else { "Publish" };
     let edited = move |_| form.reset(Step::Editing);
-    let toggle_public = move |event| {
-        form.is_public.set(event_target_checked(&event));
-        form.reset(Step::Editing);
-    };
     view! {
         <dialog class="publish" aria-labelledby="publish-title" data-testid="publish" node_ref=form.dialog on:close=move |_| uploads.remove_draft(number)>
             <form on:submit=submit>
@@ -105,10 +103,8 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
                 <div on:input=edited hidden=flag(move || is_promotion || session.in_cluster.get() == Some(false))>
                     {text_field("Readers, such as role=db (if empty, they stay as they are)", "publish-readers", form.readers)}
                 </div>
-                <label hidden=is_promotion>
-                    <input type="checkbox" data-testid="publish-public" on:change=toggle_public/>
-                    " "{PUBLIC}
-                </label>
+                <div on:input=edited hidden=is_promotion>{checkbox(PUBLIC, "publish-public", form.is_public)}</div>
+                {checkbox(AGAIN, "publish-again", form.again)}
                 <div class="deeds">
                     {(!is_promotion).then(|| choosers("publish-input", on_files, on_folder, session.stale.into()))}
                     <span class="name">{text(chosen)}</span>
@@ -122,6 +118,11 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         </dialog>
     }
     .into_any()
+}
+
+fn checkbox(label: &'static str, testid: &'static str, is_checked: RwSignal<bool>) -> AnyView {
+    let toggle = move |event| is_checked.set(event_target_checked(&event));
+    view! { <label><input type="checkbox" data-testid=testid on:change=toggle/>" "{label}</label> }.into_any()
 }
 
 fn outcome(step: Step) -> AnyView {
@@ -160,11 +161,22 @@ fn label(source: &Source) -> String {
     }
 }
 
-async fn promote(session: Session, destination: Destination, source: Box<FileOut>, message: Option<String>) {
+async fn promote(
+    session: Session,
+    destination: Destination,
+    source: Box<FileOut>,
+    message: Option<String>,
+    again: bool,
+) {
     const NOT_FOUND: u16 = 404;
     let owner = &destination.owner;
-    let body =
-        PromoteIn { target: destination.name.clone(), version: Some(source.version), message, ..PromoteIn::default() };
+    let body = PromoteIn {
+        target: destination.name.clone(),
+        version: Some(source.version),
+        message,
+        again,
+        allow_empty: false,
+    };
     let changed_at = destination.release.as_ref().map_or("", |release| &release.changed_at);
     let promoted = match rest::releases::promote(owner, &source.id, &body, changed_at).await {
         Err(RestError::Refused { status: NOT_FOUND, .. }) if owner.as_str() != source.owner_id => {
@@ -232,11 +244,13 @@ impl Form {
             Ok(message) => message,
             Err(error) => return self.reset(Step::Refused(format!("Cannot publish: {error}"))),
         };
+        let again = self.again.get_untracked();
+
         match (self.source.get_untracked(), upload) {
-            (Some(Source::Version(file)), _) => tasks::spawn(promote(self.session, destination, file, message)),
+            (Some(Source::Version(file)), _) => tasks::spawn(promote(self.session, destination, file, message, again)),
             (source, Some((file, diff))) => {
                 let folder = if let Some(Source::Folder(folder)) = source { Some(folder) } else { None };
-                let terms = Terms { message: message.unwrap_or_default(), ..terms };
+                let terms = Terms { message: message.unwrap_or_default(), again, ..terms };
                 self.uploads.publish(
                     (destination.owner, destination.name),
                     diff.from.map(Version),

@@ -31,12 +31,20 @@ pub(crate) struct Terms {
     pub(crate) supersedes: Option<String>,
     /// Empty to keep the name's readers.
     pub(crate) readers: String,
+    /// Publish the content although a rollback has withdrawn it.
+    pub(crate) again: bool,
 }
 
 impl Terms {
     pub(super) fn query(&self) -> String {
         let supersedes = self.supersedes.as_deref().unwrap_or_default();
-        let all = [("message", self.message.as_str()), ("supersedes", supersedes), ("readers", &self.readers)];
+        let again = if self.again { "true" } else { "" };
+        let all = [
+            ("message", self.message.as_str()),
+            ("supersedes", supersedes),
+            ("readers", &self.readers),
+            ("again", again),
+        ];
         let given = all.into_iter().filter(|(_, value)| !value.is_empty());
         given
             .map(|(name, value)| format!("{name}={}", js_sys::encode_uri_component(value)))

@@ -35,7 +35,7 @@ pub(super) struct Review {
     pub(super) destination: Destination,
     /// The file or archive to send, and its changes. `None` for a promotion.
     pub(super) upload: Option<(File, DiffOut)>,
-    /// The terms without the message, which can change after the review.
+    /// The terms without `message` and `again`, which can change after the review.
     pub(super) terms: Terms,
     /// The machines that deploy the name, may read it and are not held.
     machines: Vec<String>,
