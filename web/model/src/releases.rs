@@ -5,6 +5,7 @@ pub mod history;
 pub mod machines;
 pub mod map;
 pub mod policy;
+pub mod rollback;
 pub mod services;
 pub mod stages;
 mod status;

@@ -1,14 +1,15 @@
 //! The confirmation of a rollback, which the Files and Releases views share.
 
 use dashboard::api::RestError;
-use dashboard::format::counted;
-use dashboard::releases::{named, qualified, rollout_warning};
+use dashboard::releases::rollback::Prompt;
+use dashboard::releases::{named, qualified};
 use grapevine_control::wire::release_status::ReleaseOut;
-use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
+use grapevine_control::wire::rollback::{RollbackMember, RollbackPlan};
 use leptos::prelude::*;
 use shared::ids::UserId;
 
 use crate::components::confirm::on_escape;
+use crate::components::focus;
 use crate::components::reactive::{click, part, text};
 use crate::pages::requests::RequestScope;
 use crate::refetch::Fetched;
@@ -28,16 +29,28 @@ pub(crate) fn confirmation(
 ) -> AnyView {
     let planned = Fetched::<(ReleaseOut, RollbackPlan)>::new();
     let user = StoredValue::new(user);
-    RequestScope::new().run(async move { planned.set(fetch(&user.get_value(), &id, to).await) });
+    let id = StoredValue::new(id);
+    let requests = RequestScope::new();
+    let load = move |to| requests.run(async move { planned.set(fetch(&user.get_value(), &id.get_value(), to).await) });
+    load(to);
     on_escape(move || close(false));
 
+    let go_further = move |to: u64| {
+        let ask = click(move |_| {
+            focus::by_id(CANCEL_ID).iter().for_each(focus::focus);
+            load(Some(to));
+        });
+        view! { <button type="button" on:click=ask>{format!("Go back to v{to}…")}</button> }
+    };
     let ask = move |(shown, plan): &(ReleaseOut, RollbackPlan)| {
-        if let Some(reason) = obstacle(plan) {
-            return view! { <p role="status">{reason}</p> }.into_any();
-        }
+        let (warning, question, label) = match Prompt::of(shown, plan) {
+            Prompt::Question { warning, question, confirm } => (warning, question, confirm),
+            Prompt::Nothing { reason, further } => {
+                return view! { <p role="status">{reason}</p>{further.map(go_further)} }.into_any();
+            }
+        };
 
         let to = plan.to;
-        let question = question(shown, to);
         let confirm = |alone: bool| {
             let shown = shown.clone();
             click(move |_| {
@@ -49,14 +62,14 @@ pub(crate) fn confirmation(
         };
         let together = confirm(false);
         let alone = confirm(true);
-        let objection = plan.warnings().iter().map(|text| sentence(text)).collect::<Vec<_>>().join(" ");
+
         let others: Vec<_> = plan.with.iter().map(RollbackMember::describe).collect();
         let is_single = others.is_empty();
         let sets = (!is_single).then(|| format!("This undoes a set: {}.", others.join("; ")));
         view! {
-            <p><strong data-tone="bad" role="alert">{objection}</strong>" "{question}" "<strong>{sets}</strong></p>
+            <p><strong data-tone="bad" role="alert">{warning}</strong>" "{question}" "<strong>{sets}</strong></p>
             <button type="button" class="danger" data-testid="roll-back-confirm" aria-disabled=text(move || session.stale.get().to_string()) on:click=together>
-                "Roll back"
+                {label}
             </button>
             <button type="button" hidden=is_single on:click=alone>"Roll back only this name"</button>
         }
@@ -80,39 +93,11 @@ async fn fetch(user: &UserId, id: &str, to: Option<u64>) -> Result<(ReleaseOut, 
     Ok((ReleaseOut { version: plan.latest, changed_at, ..release }, plan))
 }
 
-/// Says why the plan publishes nothing, if so.
-fn obstacle(RollbackPlan { action, to, .. }: &RollbackPlan) -> Option<String> {
-    Some(match action {
-        RollbackAction::Publish | RollbackAction::Choose => return None,
-        RollbackAction::Join => format!("The machines are already returning to v{to}."),
-        RollbackAction::NoEarlierVersion => "No earlier version is retained.".to_owned(),
-        RollbackAction::NoGoodVersion => {
-            "No earlier version is known to be good. Choose one in the history.".to_owned()
-        }
-        RollbackAction::Discard | RollbackAction::Past | RollbackAction::Ambiguous | RollbackAction::NotCurrent => {
-            "The name has changed in the meantime. Look at it again.".to_owned()
-        }
-    })
-}
-
-/// A version keeps its lower-case letter.
-fn sentence(phrase: &str) -> String {
-    phrase.strip_prefix("skipping").map_or_else(|| format!("{phrase}."), |rest| format!("Skipping{rest}."))
-}
-
-fn question(release: &ReleaseOut, to: u64) -> String {
-    let limit = release.policy.as_ref().map(|policy| policy.parallel(release.total() as usize));
-    let speed = limit.map_or_else(|| "all at once".to_owned(), |limit| format!("{limit} at a time"));
-    let machines = format!("{}, {speed}", counted(release.total().into(), "machine"));
-    let machines = if release.is_deployed() { &machines } else { "every machine" };
-    let change = format!("{} v{} with the content of v{to}", qualified(release), release.version);
-    format!("Replace {change} on {machines}?{}", rollout_warning(release))
-}
-
 async fn send(session: Session, user: UserId, shown: ReleaseOut, to: u64, alone: bool) {
     let name = qualified(&shown);
     let result = rest::versions::roll_back(&user, &shown, to, Undo { alone, ..Undo::default() }).await;
     let done = match &result {
+        Ok(_) if to == shown.version => format!("The machines on which {name} v{to} has failed try it again."),
         Ok(out) if !out.with.is_empty() => {
             let others: Vec<_> =
                 out.with.iter().map(|it| format!("{}/{}", it.file.owner_id, it.file.filename)).collect();
