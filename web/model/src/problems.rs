@@ -369,6 +369,16 @@ mod tests {
     }
 
     #[test]
+    fn failure_after_a_finished_operation_is_a_problem() {
+        let mut release = release("a", &[("live", 2)], None);
+        release.facts.failed = 1;
+
+        let (header, problems) = shown(Fleet::of(2), &[release]);
+        assert_eq!(header, "ci/a needs attention");
+        assert_eq!((problems[0].tone, problems[0].reason.as_str()), (Tone::Bad, "v6 on 2; 1 failed to update"));
+    }
+
+    #[test]
     fn each_problem_is_listed_once_with_its_action() {
         let delivery = |id: &str| {
             let delivery = json!({

@@ -6,6 +6,7 @@ mod history;
 pub(crate) mod map;
 mod name;
 mod operation;
+mod operations;
 mod overview;
 mod policy;
 mod problems;

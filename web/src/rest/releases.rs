@@ -2,6 +2,7 @@
 
 use dashboard::api::RestError;
 use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::operation::Operation;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::release_status::ReleaseOut;
@@ -13,6 +14,17 @@ use web_sys::File;
 use crate::rest::request::{ApiRequest, Page, all_pages, decode};
 use crate::rest::upload::Terms;
 use crate::rest::{browser_error, file_path, get_json};
+
+/// What a list of operations is about.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Topic {
+    /// With its file ID and its `OWNER/NAME`.
+    Artifact {
+        id: String,
+        name: String,
+    },
+    Service(String),
+}
 
 /// Fetches the deployed names of every visible owner, or those of one machine.
 pub(crate) async fn list(machine: Option<PeerId>) -> Result<Vec<ReleaseOut>, RestError> {
@@ -31,6 +43,16 @@ pub(crate) async fn get(id: &str) -> Result<ReleaseOut, RestError> {
 /// Fetches the newest versions.
 pub(crate) async fn history(user: &UserId, id: &str) -> Result<Page<VersionOut>, RestError> {
     ApiRequest::new("GET", &format!("{}/history", file_path(id)), user).page().await
+}
+
+/// Fetches the newest operations.
+pub(crate) async fn operations(topic: &Topic, limit: usize) -> Result<Page<Operation>, RestError> {
+    let (filter, name) = match topic {
+        Topic::Artifact { name, .. } => ("artifact", name),
+        Topic::Service(name) => ("service", name),
+    };
+    let path = format!("/operations?limit={limit}&{filter}={}", js_sys::encode_uri_component(name));
+    ApiRequest::without_user("GET", &path).page().await
 }
 
 /// `query` is empty or the query string for `GET /files/{id}/diff`, with its `?`.

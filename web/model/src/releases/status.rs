@@ -35,6 +35,11 @@ impl Line {
         Some(Self::of(facts, &operation, None))
     }
 
+    /// Gives the outcome of an operation, for a list of them.
+    pub fn result(operation: &Operation) -> Self {
+        Self { tone: operation.level().into(), text: capitalised(&operation.result()) }
+    }
+
     fn of(facts: &FleetFacts, operation: &Operation, obstacle: Option<String>) -> Self {
         let halt =
             if operation.wait.is_none() { operation.halt.as_ref().map(|halt| halt.message.clone()) } else { None };

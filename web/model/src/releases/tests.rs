@@ -227,6 +227,17 @@ fn content_that_ever_failed_is_not_a_good_version() {
 }
 
 #[test]
+fn version_that_hung_later_went_live_and_did_not_fail() {
+    let version = json!({
+        "id": "f", "filename": "f", "owner_id": "ci", "version": 1, "size_bytes": 1, "content_type": "",
+        "content_hash": "", "created_at": "", "updated_at": "",
+        "outcome": { "live": 3, "unhealthy": 2, "failed": 0, "offline": 0 },
+    });
+    let version: VersionOut = serde_json::from_str(&version.to_string()).unwrap();
+    assert_eq!(history::outcome(&version), (Tone::Wait, "Went live on 3 of 3; 2 unhealthy later".to_owned()));
+}
+
+#[test]
 fn abort_says_where_it_stopped_and_calls_the_later_stages_untouched() {
     let aborted = |trials: &[Option<TrialOut>], total| {
         let mut release = release("a", &[("live", total)], Some(("aborted", 1)));

@@ -11,13 +11,14 @@ use shared::format::printable;
 use shared::ids::FileId;
 
 use super::state::NamePage;
-use super::{changes, history, operation, overview, policy};
+use super::{changes, history, operation, operations, overview, policy};
 use crate::components::focus;
 use crate::components::reactive::{click, flag, memo, part, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::uploads::{Draft, Source, Uploads};
 use crate::recent_frames::age_s;
 use crate::refetch::Fetched;
+use crate::rest::releases::Topic;
 use crate::session::Session;
 use crate::{rest, server_url};
 
@@ -30,6 +31,7 @@ pub(super) fn page(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseO
     let machines =
         memo(move || page.release.map(|it| it.machines.iter().map(Machine::from).collect()).unwrap_or_default());
     let service = memo(move || page.release.map(|release| all.map(|all| sole_service(release, all).cloned()))??);
+    let topic = memo(move || page.release.map(|it| Topic::Artifact { id: it.id.clone(), name: it.name() }));
     let is_editing = RwSignal::new(false);
 
     let title = move |release: &ReleaseOut| {
@@ -59,6 +61,7 @@ pub(super) fn page(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseO
                 {history::section(page)}
                 {changes::section(page)}
             </div>
+            {operations::section(session, topic)}
         </article>
     }
     .into_any()

@@ -12,13 +12,14 @@ use shared::format::printable;
 use shared::ids::{FileId, UserId};
 
 use super::state::{NamePage, acting_user, may_change};
-use super::{operation, overview};
+use super::{operation, operations, overview};
 use crate::components::focus;
 use crate::components::list_controls::{PAGE_ROWS, show_more};
 use crate::components::reactive::{flag, keyed, memo, part, rows};
 use crate::components::shell_commands::Curl;
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_events, refetch_on_fleet_change};
+use crate::rest::releases::Topic;
 use crate::session::Session;
 use crate::{rest, server_url};
 
@@ -84,6 +85,7 @@ pub(super) fn page(session: Session, all: Fetched<Vec<ReleaseOut>>, name: &str) 
         memo(move || page.status.map(|it| it.machines.iter().map(Machine::from).collect()).unwrap_or_default());
     let may_change = move || page.releases.read().iter().any(|release| may_change(session, release));
     let restartable = memo(move || if may_change() { page.status.map(|status| status.name.clone()) } else { None });
+    let topic = memo(move || page.status.map(|status| Topic::Service(status.name.clone())));
 
     let subject =
         memo(move || services::foremost(facts.read().as_ref()?, &page.releases.read())?.id.parse::<FileId>().ok());
@@ -107,6 +109,7 @@ pub(super) fn page(session: Session, all: Fetched<Vec<ReleaseOut>>, name: &str) 
             </section>
             {overview::machines(facts, machines)}
             <section hidden=flag(move || facts.read().is_none())><h3>"History"</h3>{history(page)}</section>
+            {operations::section(session, topic)}
         </article>
     }
     .into_any()
