@@ -77,7 +77,7 @@ mod slow {
         for content in ["three", "four"] {
             seen.push(release().await.changed_at);
             workspace.write("site", content);
-            workspace.run("push site");
+            workspace.run("push site --detach");
         }
         let send = async |id: &str, action: &str, body: serde_json::Value, changed_at: &str| {
             let request = fleet.request(Method::POST, &format!("/files/{id}/{action}?if_changed_at={changed_at}"));
@@ -168,7 +168,7 @@ mod slow {
         let deployment = Deployment::new("alice/site", workspace.path("live")).shell("check", "cat error >&2; exit 1");
         let _node = fleet.new_machine("web-1").deploy(&deployment).start().await;
         workspace.write("site/error", ERROR);
-        workspace.run("push site");
+        workspace.run("push site --detach");
         let browser = Browser::open(&format!("{}/ui/#problems", fleet.url)).await;
         browser.wait_for_text("problem", ERROR).await;
         check_appearance(&browser, "problems-backtick").await;

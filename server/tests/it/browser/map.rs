@@ -56,7 +56,7 @@ mod slow {
 
         std::fs::remove_file(&gate).unwrap();
         workspace.write("site/page", "bad");
-        workspace.run("push site");
+        workspace.run("push site --detach");
         browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 updating on v1 · 2 waiting on v1").await;
         workspace.write("gate", "");
         browser.wait_for_text("map-machines", "web-11 held on v1 · web-2 soaking on v2 · 2 waiting on v1").await;

@@ -103,6 +103,8 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let workspace = Workspace::new(&fleet);
         let _machines = [deployer(&fleet, &workspace, "staging").await, deployer(&fleet, &workspace, "prod").await];
+        workspace.write("source/page", "old");
+        workspace.run("push source --name prod");
         workspace.write("source/page", "tested");
         workspace.run("push source --name staging --wait 1m");
         let browser = Browser::open(&format!("{}/ui/#releases/alice/staging", fleet.url)).await;
@@ -116,5 +118,21 @@ mod slow {
         browser.wait_for_text("notice", "Promoted staging v1 to alice/prod").await;
         wait_for_content(&workspace.path("prod/live/page"), "tested").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
+
+        workspace.run("rollback prod");
+        let review = async || {
+            browser.click_button("Promote…").await;
+            enter(&browser, "#publish-name", "alice/prod").await;
+            browser.click_button("Preview").await;
+        };
+        review().await;
+        browser.click_button("Promote now").await;
+        browser.wait_for_text("notice", "was rolled back by v3, so nothing was published").await;
+        check_appearance(&browser, "promote-withdrawn").await;
+
+        review().await;
+        browser.click("[data-testid='publish-again']").await;
+        browser.click_button("Promote now").await;
+        wait_for_content(&workspace.path("prod/live/page"), "tested").await;
     }
 }

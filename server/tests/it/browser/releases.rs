@@ -64,7 +64,8 @@ mod slow {
         let viewer = add_user_with_token(fleet.server.dir(), "vic", UserRole::Viewer);
 
         let browser = sign_in(&fleet, &admin).await;
-        for text in ["Update to v3: failed on web-1, web-2: check", "v1 on 2", "Try <b>again</b>", "alice · "] {
+        let runs = "v1 \"Raise the upload limit\" on 2";
+        for text in ["Update to v3: failed on web-1, web-2: check", runs, "Try <b>again</b>", "alice · "] {
             browser.wait_for_text("release-row", text).await;
         }
         browser.wait_for_text("headline", "alice/web/nginx needs attention").await;
@@ -149,7 +150,7 @@ mod slow {
         browser.click_button("Abort…").await;
         browser.click_button("Abort the rollout").await;
         browser.wait_for_text("operation", "aborted in stage 1 of 2").await;
-        browser.wait_for_text("runs", "v1 on 3").await;
+        browser.wait_for_text("runs", "v1 \"Raise the upload limit\" on 3").await;
         browser.wait_until("return document.body.innerText.includes('Changes from v1 to v2')").await;
         browser.click(".rail [href='#files']").await;
         browser.wait_for_text("file-remark", "rollout of v2 aborted in stage 1 of 2").await;
@@ -209,7 +210,7 @@ mod slow {
         push(&workspace, 0, "keepalive 30", "Good");
         workspace.run("policy web/nginx --soak 1h");
         workspace.write("nginx/new", "new");
-        workspace.run("push nginx --name web/nginx");
+        workspace.run("push nginx --name web/nginx --detach");
         add_user_with_token(fleet.server.dir(), "alice", UserRole::Admin);
         let token =
             workspace.run(&format!("token create alice --scope web/* --data-dir {}", fleet.server.dir().display()));

@@ -17,6 +17,8 @@ use crate::access::add_user_with_token;
 use crate::support::browser::Browser;
 
 const HEALTHY: &str = "✓ Healthy on 2 of 2 machines";
+/// A message that has markup, and is too wide for a phone.
+const MESSAGE: &str = "<b>3f786850e387550fdab836ed7e6dc881de23001b</b>";
 const BUTTONS: &str =
     "[...document.querySelectorAll('main button')].filter(it => it.checkVisibility()).map(it => it.innerText).join()";
 
@@ -49,7 +51,7 @@ impl Shop {
 
     async fn start(fleet: &Fleet) -> Self {
         let shop = Self::declare(fleet).await;
-        shop.push("one", "code");
+        shop.push("one", "code --detach");
         shop.push("one", "env --wait 1m");
         shop
     }
@@ -70,13 +72,20 @@ async fn navigate(browser: &Browser, fragment: &str) {
     browser.eval(&format!("location.hash = '{fragment}'")).await.unwrap();
 }
 
+/// Waits for a row of the operations that has all these `cells`.
+async fn wait_for_operation(browser: &Browser, cells: &[&str]) {
+    let rows = "[...document.querySelectorAll('[data-testid=operations] tr')]";
+    let has_cell = "text => [...row.cells].some(cell => cell.textContent == text)";
+    browser.wait_until(&format!("return {rows}.some(row => {}.every({has_cell}))", json!(cells))).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     let fleet = Fleet::cluster(0, &[]);
     let shop = Shop::declare(&fleet).await;
     let browser = Browser::open(&format!("{}/ui/#releases", fleet.url)).await;
     browser.wait_for_text("service-row", "Healthy on 0 of 2; 2 not started").await;
-    shop.push("one", "code");
+    shop.push("one", "code --detach");
     browser.wait_for_text("release-row", "2 not started; it lacks alice/env").await;
     browser.wait_for_attribute("table.releases .fleet-cells", "aria-label", "2 not started").await;
     check_appearance(&browser, "service-unstarted").await;
@@ -84,13 +93,13 @@ async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     browser.click("[data-testid='service-row'] a").await;
     browser.wait_for_focus("#service-title").await;
     shop.push("one", "env --wait 1m");
-    shop.push("two", "code --with env=env -m Together --wait 1m");
+    shop.push("two", &format!("code --with env=env -m {MESSAGE} --wait 1m"));
     browser.wait_for_text("service-change", "alice/code v2\nalice/env v2").await;
     browser.wait_for_count("[data-testid='service-change']", 3).await;
     browser.wait_for_text("health", HEALTHY).await;
 
     shop.workspace.run("policy code --soak 1h");
-    shop.push("bad", "code");
+    shop.push("bad", "code --detach");
     browser.wait_for_text("release-errors", "last error: connection refused").await;
     browser.click_button("Pause").await;
     browser.wait_for_text("operation", "Rollout of alice/code v3: paused").await;
@@ -102,10 +111,18 @@ async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     shop.workspace.run("policy code --clear");
     shop.workspace.run("status --service shop --wait 1m");
 
+    browser.click_button("Roll back…").await;
+    browser.wait_for_text("rollback", "The candidate v3 of alice/code is already discarded.").await;
+    browser.click_button("Go back to v1…").await;
+    browser.wait_for_text("rollback", "alice/env also returns to v1.").await;
+    browser.click_button("Cancel").await;
+
     shop.hooks.take_runs();
+    browser.switch_user("bob").await;
     confirm(&browser, "Restart").await;
     browser.wait_for_text("operation", "Restart: finished").await;
     assert_eq!(shop.hooks.runs().iter().filter(|run| run.step == "reload").count(), 2);
+    wait_for_operation(&browser, &["Restart", "bob", "Succeeded"]).await;
 
     browser.click_button("Roll back…").await;
     browser.wait_for_text("rollback", "also returns to v1.").await;
@@ -117,7 +134,15 @@ async fn service_is_started_restarted_and_rolled_back_as_a_set() {
     }
 
     navigate(&browser, "#releases/alice/code").await;
+    wait_for_operation(&browser, &["Rollout of v2 (with alice/env v2)", "alice", MESSAGE]).await;
+    wait_for_operation(&browser, &["Rollback to v1, as v3 (with alice/env v3)", "Succeeded"]).await;
+    browser.click_button("Roll back…").await;
+    browser.wait_for_text("rollback", "already rolled back from v2 to v1, as v3, so nothing changes.").await;
+    browser.wait_for_count("[data-testid='roll-back-confirm']", 0).await;
+
     browser.click("[data-roll-back='2']").await;
+    browser.wait_for_text("rollback", MESSAGE).await;
+    check_appearance(&browser, "releases-rolled-back").await;
     browser.click_button("Roll back only this name").await;
     wait_for_content(&shop.workspace.path("web-2/code/page"), "two").await;
     assert_eq!(fs::read_to_string(shop.workspace.path("web-2/env/page")).unwrap(), "one");
@@ -143,7 +168,7 @@ mod slow {
         check_appearance(&browser, "service-drained").await;
 
         navigate(&browser, "#releases/alice/code").await;
-        shop.push("two", "code");
+        shop.push("two", "code --detach");
         browser.wait_for_text("blockage", "Blocked by web-2 (drained)").await;
         browser.wait_for_text("headline", "alice/code needs attention · web-2 is drained").await;
         browser.wait_for_text("problem-count", "2 problems").await;
@@ -200,7 +225,7 @@ mod slow {
         browser.wait_for_count("table.releases span[data-tone='wait']", 3).await;
         browser.wait_for_text("releases", "Needs attention 2").await;
         browser.wait_until("return document.title == 'web-10 is stopped · Releases · Grapevine'").await;
-        shop.push("three", "code --now");
+        shop.push("three", "code --now --detach");
         browser.open_view("machines").await;
         browser.wait_for_text("rollouts", "1 of 2 machines done, 1 stopped").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
