@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::publication::ListedFile;
 use grapevine_control::wire::release_status::ReleaseOut;
-
 use shared::wire::fleet::RolloutCounts;
 use shared::wire::rest::FileOut;
 

@@ -6,7 +6,6 @@ use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::service_status::{ServiceMachine, ServiceStatus};
-
 use shared::format::{counted, natural, printable};
 
 use crate::operations;

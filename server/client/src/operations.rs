@@ -6,9 +6,8 @@ use grapevine_base::hint::Hint;
 use grapevine_control::wire::operation::{Operation, OperationId, OperationKind, OperationOutcome, OperationState};
 use shared::format::{counted, listed, printable};
 
-use crate::publish::print::{shorten, whole_seconds};
 use crate::report::{describe_halt, describe_wait};
-use crate::terminal::align;
+use crate::terminal::{align, shorten, whole_seconds};
 
 /// Returns the command that follows an operation.
 pub fn follow_hint(id: OperationId) -> Hint {

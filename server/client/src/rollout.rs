@@ -13,7 +13,6 @@ use shared::format::{counted, listed, printable};
 use shared::wire::fleet::RolloutState;
 
 use crate::report;
-use crate::wait::{Cadence, Frame};
 
 /// Prints the state, and the machines that have failed or, after an abort, do not run the version below the rollout.
 /// `down` has the machines that have failed that version.
@@ -83,24 +82,7 @@ pub fn unstaged(stages: &StagesOut) -> Option<String> {
     Some(printable(&format!("the stages do not cover {}: {reason}", listed(names))))
 }
 
-/// Shows an open rollout, or the machines that have yet to leave one that has ended.
-pub(crate) fn frame(owner: &str, name: &str, stages: &StagesOut) -> Frame {
-    // A rollout runs without a trial for a moment before every stage.
-    let is_lull = stages.state == StagesState::Running && stages.trying.is_empty();
-    Frame {
-        line: if stages.is_open() {
-            progress(owner, name, stages)
-        } else {
-            reverting(owner, name, stages).unwrap_or_default()
-        },
-        cadence: if is_lull { Cadence::Lasting } else { Cadence::Each },
-        done: stages.healthy as u64,
-        total: stages.machines as u64,
-        changing: stages.changing.clone(),
-    }
-}
-
-fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
+pub(crate) fn reverting(owner: &str, name: &str, stages: &StagesOut) -> Option<String> {
     let names = Some(&stages.reverting).filter(|names| !names.is_empty())?;
     let halted = stages.halt.as_ref().map(|halt| report::describe_halt(halt, owner, name));
     let halted = halted.or_else(|| stages.blocked.as_ref().map(|wait| report::describe_wait(wait, Waiter::Release)));

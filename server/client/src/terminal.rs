@@ -5,6 +5,9 @@ use std::io::{self, Write};
 use serde::Serialize;
 use shared::format::printable;
 
+/// `history --json` has the whole message.
+const MAX_SUBJECT_CHARS: usize = 100;
+
 /// A longer cell shifts its own row instead of widening every row.
 const MAX_COLUMN_CHARS: usize = 64;
 
@@ -42,6 +45,17 @@ pub fn print_json(value: &impl Serialize, out: &mut impl Write) -> io::Result<()
     }
     line.push(b'\n');
     out.write_all(&line)
+}
+
+pub(crate) fn shorten(mut line: String) -> String {
+    if let Some((end, _)) = line.char_indices().nth(MAX_SUBJECT_CHARS) {
+        line.replace_range(end.., "…");
+    }
+    line
+}
+
+pub(crate) fn whole_seconds(time: &str) -> String {
+    time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-
 use shared::wire::labels::Labels;
 
 use crate::args::ServerFlags;

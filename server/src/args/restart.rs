@@ -2,7 +2,6 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-
 use grapevine_client::wait::quorum::Quorum;
 
 use crate::args::ServerFlags;

@@ -39,6 +39,9 @@ const OPENING_GRACE: Duration = Duration::from_secs(10);
 /// Number of machines from the roster that a restored server dials.
 const MAX_CONTACTS: usize = 16;
 
+const UNREVIEWED: &str = "writes are refused, because the machines have unsigned versions that are newer than the backup. \
+    Check that those changes are yours, and send POST /recover";
+
 pub(super) fn write_marker(data_dir: &Path, marker: RestoreMarker) -> Result<(), BackupError> {
     let path = data_dir.join(MARKER_FILE);
     let written =
@@ -109,12 +112,13 @@ impl Recovery {
         let started = Instant::now();
         let mut first_report = None;
         let mut first_search = None;
+        let mut is_behind = false;
         let mut unopened = Vec::new();
         while self.hub.is_active(Condition::Restoring) {
             sleep(POLL_INTERVAL).await;
             let reporting = self.reporting();
             // `POST /recover` may have ended the wait during the sleep.
-            if self.hub.is_active(Condition::Restoring) {
+            if self.hub.is_active(Condition::Restoring) && !is_behind {
                 self.hub.begin(Condition::Restoring, reporting.describe());
             }
             // A server that has only ever had its local peers has nobody to wait for.
@@ -145,6 +149,11 @@ impl Recovery {
                 self.await_content().await;
             } else {
                 self.store.compare(&entries).await;
+                if self.hub.is_active(Condition::CatalogueBehind) {
+                    self.hub.begin(Condition::Restoring, UNREVIEWED.to_owned());
+                    is_behind = true;
+                    continue;
+                }
             }
             self.supervisor.fleet().recover_policies(&self.store).await?;
             self.hub.clear(Condition::Restoring);

@@ -4,8 +4,6 @@ use std::io::Write as _;
 
 use anyhow::Context as _;
 use grapevine_base::shutdown::{StopSignals, Tasks};
-use grapevine_client::error::ClientError;
-
 use grapevine_client::watch::Style;
 use grapevine_client::{machines, trace, watch};
 use grapevine_control::wire::turn::HoldIn;
@@ -14,11 +12,10 @@ use shared::format::printable;
 use crate::args::ServerFlags;
 use crate::args::machines::{MachineAction, MachineName, Machines};
 use crate::args::republish::Republish;
-
 use crate::args::trace::Trace;
 use crate::args::watch::Watch;
-use crate::commands::connection::{classify_order, client};
-use crate::commands::{BadInput, operate};
+use crate::commands::connection::{classify_lookup, classify_order, client};
+use crate::commands::operate;
 use crate::output::Output;
 
 pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
@@ -35,7 +32,8 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
         }
         Some(MachineAction::Forget(MachineName { name })) => {
             let forgotten = machines::forget_named(&client, &name).await;
-            let machine = forgotten.map_err(|error| classify(error).context(format!("failed to forget {name:?}")))?;
+            let machine =
+                forgotten.map_err(|error| classify_lookup(error).context(format!("failed to forget {name:?}")))?;
             machines::print_removal(&machine, flags.json, &mut out)?;
         }
         Some(MachineAction::Hold { machine: MachineName { name }, message }) => {
@@ -47,7 +45,8 @@ pub(super) async fn run_machines(flags: Machines) -> anyhow::Result<()> {
         Some(MachineAction::Undrain(drain)) => operate::drain(&client, drain, false, flags.json).await?,
         Some(MachineAction::Unhold(MachineName { name })) => {
             let ended = machines::set_hold(&client, &name, None).await;
-            let machine = ended.map_err(|error| classify(error).context(format!("failed to unhold {name:?}")))?;
+            let machine =
+                ended.map_err(|error| classify_lookup(error).context(format!("failed to unhold {name:?}")))?;
             machines::print_hold(&machine, flags.json, &mut out)?;
         }
     }
@@ -82,12 +81,4 @@ pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
     let trace = trace::fetch(client, &flags.file).await?;
     let mut out = Output::default();
     Ok(trace.lines().try_for_each(|line| writeln!(out, "{}", printable(line)))?)
-}
-
-/// Marks an unknown or ambiguous name as a usage error.
-pub(super) fn classify(error: ClientError) -> anyhow::Error {
-    match error {
-        ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
-        error => error.into(),
-    }
 }

@@ -97,6 +97,14 @@ pub(super) fn classify(error: PublishError) -> anyhow::Error {
     if error.is_bad_input() { BadInput::Publish(error).into() } else { error.into() }
 }
 
+/// Marks an unknown or ambiguous name as a usage error.
+pub(super) fn classify_lookup(error: ClientError) -> anyhow::Error {
+    match error {
+        ClientError::Unresolved(_) => BadInput::Unresolved(error.to_string()).into(),
+        error => error.into(),
+    }
+}
+
 /// Marks an unknown machine or service, and an order that it cannot obey, as a usage error.
 pub(super) fn classify_order(error: ClientError) -> anyhow::Error {
     match error {

@@ -1,6 +1,6 @@
 //! `grapevine restart`, `machines drain` and `machines undrain`.
 
-use std::io::{self, Write};
+use std::io::Write as _;
 
 use anyhow::Context as _;
 use grapevine_base::hint::Hint;
@@ -8,7 +8,7 @@ use grapevine_client::client::Client;
 use grapevine_client::publish::print;
 use grapevine_client::wait::Wait;
 use grapevine_client::wait::verdict::{Terms, Until, Verdict};
-use grapevine_client::{facts, machines, operations, services};
+use grapevine_client::{machines, operations, services};
 use grapevine_control::wire::machine::OrderedMachine;
 use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::service_status::ServiceStatus;
@@ -18,7 +18,7 @@ use shared::format::printable;
 use crate::args::machines::DrainFlags;
 use crate::args::restart::Restart;
 use crate::commands::connection::{classify_order, client, follow_operation, remark, verdict_in};
-use crate::commands::status::conclude;
+use crate::commands::status::{conclude, print_service};
 use crate::output::Output;
 
 const UNRECORDED: &str = "the server has accepted the order, but is too old to report its outcome; upgrade the server";
@@ -93,16 +93,3 @@ pub(super) fn detach(id: OperationId, response: &impl Serialize, json: bool) -> 
     Ok(writeln!(out, "{id}")?)
 }
 
-pub(super) fn print_service(
-    service: &ServiceStatus,
-    line: &str,
-    has_table: bool,
-    json: bool,
-    out: &mut impl Write,
-) -> io::Result<()> {
-    if json {
-        return print::json(service, out);
-    }
-    writeln!(out, "{line}")?;
-    if has_table { facts::print_machines(service, out) } else { Ok(()) }
-}

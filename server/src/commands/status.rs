@@ -1,6 +1,6 @@
 //! `grapevine status`.
 
-use std::io::{self, Write as _};
+use std::io::{self, Write};
 
 use grapevine_client::error::ClientError;
 use grapevine_client::publish::print;
@@ -12,9 +12,7 @@ use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::service_status::ServiceStatus;
 
 use crate::args::status::Status;
-use crate::commands::client::classify;
-use crate::commands::connection::{client, follow, follow_operation, rollout_continues, verdict_in};
-use crate::commands::operate::print_service;
+use crate::commands::connection::{classify_lookup, client, follow, follow_operation, rollout_continues, verdict_in};
 use crate::output::Output;
 
 pub(super) async fn run(flags: Status) -> anyhow::Result<()> {
@@ -25,20 +23,21 @@ pub(super) async fn run(flags: Status) -> anyhow::Result<()> {
         return of_operation(&wait, id, json).await;
     }
     if let Some(name) = service {
-        return of_service(&wait, wait.service(&name).await.map_err(classify)?, json).await;
+        return of_service(&wait, wait.service(&name).await.map_err(classify_lookup)?, json).await;
     }
 
     let mut matches = None;
     if let Some(file) = &file {
         let found = match wait.matches(file).await {
             Err(ClientError::Unresolved(problem)) if version.is_none() => {
-                return of_service(&wait, wait.service_instead(file, problem).await.map_err(classify)?, json).await;
+                return of_service(&wait, wait.service_instead(file, problem).await.map_err(classify_lookup)?, json)
+                    .await;
             }
-            found => found.map_err(classify)?,
+            found => found.map_err(classify_lookup)?,
         };
         // Several files with one name are listed, unless the caller expects one JSON object or version.
         if found.len() == 1 || json || version.is_some() {
-            let delivery = wait.find(file, &found, version.map(|version| version.0)).await.map_err(classify)?;
+            let delivery = wait.find(file, &found, version.map(|version| version.0)).await.map_err(classify_lookup)?;
             return of_file(&wait, delivery, json).await;
         }
         matches = Some(found);
@@ -65,7 +64,7 @@ async fn of_service(wait: &Wait, mut service: ServiceStatus, json: bool) -> anyh
 }
 
 async fn of_operation(wait: &Wait, id: OperationId, json: bool) -> anyhow::Result<()> {
-    let mut followed = wait.operation(id).await.map_err(classify)?;
+    let mut followed = wait.operation(id).await.map_err(classify_lookup)?;
     let verdict = follow_operation(wait, &mut followed).await;
 
     conclude(verdict, |out| {
@@ -96,4 +95,18 @@ pub(super) fn conclude(
     // A closed pipe normally means status 0, which must not hide the verdict.
     verdict?;
     Ok(printed?)
+}
+
+pub(super) fn print_service(
+    service: &ServiceStatus,
+    line: &str,
+    has_table: bool,
+    json: bool,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    if json {
+        return print::json(service, out);
+    }
+    writeln!(out, "{line}")?;
+    if has_table { facts::print_machines(service, out) } else { Ok(()) }
 }

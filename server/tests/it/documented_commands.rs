@@ -77,7 +77,7 @@ fn shell_lines(page: &str) -> Vec<(String, bool)> {
 #[test]
 fn invalid_commands_are_found() {
     let page = "Run `grapevine psuh` or `grapevine push`.\n```sh\nsudo grapevine peer \\\n  --zone a # no port\n\
-                TOKEN=$(grapevine token create ci)\ngrapevine push a --min 3 | tee log\n```";
+                TOKEN=$(grapevine token create ci)\ngrapevine push a --min 3 --detach | tee log\n```";
     let is_valid =
         |(line, is_prose): &(String, bool)| check(&arguments(line).unwrap(), *is_prose, Path::new("")).is_ok();
     let commands = shell_lines(page).into_iter().filter(|(line, _)| line.contains("grapevine"));

@@ -76,7 +76,7 @@ async fn every_machine_counts_in_a_restart_a_drain_and_an_outage() {
     assert_eq!(shop.workspace.json::<Vec<VersionOut>>("history shop").len(), 1);
 
     shop.workspace.write("hold-reload", "");
-    shop.workspace.run("restart shop");
+    shop.workspace.run("restart shop --detach");
     let status = shop.wait_for("status shop", "restarting: reloading").await;
     let first = MACHINES.into_iter().find(|name| status.contains(&format!("{name} starting"))).unwrap();
     let summary =
@@ -99,8 +99,8 @@ async fn every_machine_counts_in_a_restart_a_drain_and_an_outage() {
     for args in ["status code", "status", "ls", "ls --all", "status shop"] {
         shop.wait_for(args, "healthy on 0 of 2; 2 offline").await;
     }
-    // Scripts still read the result of the delivery.
-    let delivery = shop.workspace.run("status code");
+    assert!(shop.workspace.expect(1, "status code").stdout.starts_with("code: healthy on 0 of 2; 2 offline\n"));
+    let delivery = shop.workspace.run("status code --version 1");
     assert!(delivery.starts_with("code v1: 2 of 2 machines done\n") && !delivery.contains("healthy"), "{delivery}");
 }
 

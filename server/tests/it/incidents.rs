@@ -14,14 +14,17 @@ use grapevine_testbed::wait::{eventually, wait_for_content};
 use serde_json::json;
 use shared::wire::fleet::MachineState;
 
+pub(crate) mod operations;
+
 const MACHINES: [&str; 2] = ["web-1", "web-2"];
 
-/// Takes a step and a machine. A reload lasts for as long as the file `slow` exists.
+/// Takes a step and a machine. A reload lasts for as long as the file `slow` exists, and the file `sick` fails the health check.
 const STEP: &str = r#"#!/bin/sh
 root=$(dirname "$0")
 case $1 in
     reload) echo "$2" >>"$root/reloads"; while [ -e "$root/slow" ]; do sleep 0.05; done ;;
     check) ! grep -q broken page ;;
+    health) ! [ -e "$root/sick" ] ;;
 esac
 "#;
 
@@ -42,6 +45,10 @@ struct Shop {
 impl Shop {
     /// `names` has the name that each machine deploys.
     async fn start(fleet: &Fleet, names: [&[&str]; 2]) -> Self {
+        Self::start_with(fleet, names, &[]).await
+    }
+
+    async fn start_with(fleet: &Fleet, names: [&[&str]; 2], variables: &[(String, String)]) -> Self {
         let workspace = Workspace::new(fleet);
         write_script(workspace.path("step"), STEP);
 
@@ -54,13 +61,15 @@ impl Shop {
             };
             let service = format!(
                 "[[peer.service]]\nname = 'shop'\ntimeout = '1h'\npolicy = {{ max-parallel = 1, soak = '0s' }}\n\
-                 reload = {}\nhealth = ['true']\n{}",
+                 reload = {}\nhealth = {}\n{}",
                 command("reload"),
+                command("health"),
                 names.iter().map(table).collect::<String>()
             );
             let config = format!("{machine}.toml");
             workspace.write(&config, service);
-            peers.push(fleet.new_machine(machine).config(&workspace.path(&config)).start().await);
+            let machine = fleet.new_machine(machine).config(&workspace.path(&config));
+            peers.push(machine.variables(variables.to_vec()).start().await);
         }
         fleet.wait_for_machines(|all| all.iter().filter(|it| !it.deployments.is_empty()).count() == 2).await;
         Self { workspace, peers }
@@ -68,7 +77,7 @@ impl Shop {
 
     fn push(&self, name: &str, page: &str) {
         self.workspace.write(&format!("{name}/page"), page);
-        self.workspace.run(&format!("push {name} --wait 1m"));
+        self.workspace.run(&format!("push {name}"));
     }
 
     #[track_caller]
@@ -120,36 +129,44 @@ pub(crate) async fn repeated_rollback_never_restores_the_bad_release_unasked(fle
     shop.push("code", "bad");
 
     shop.block_reloads();
-    shop.expect(
-        0,
-        "rollback code",
-        "rolling code back from v2 to v1 (used by shop); to repeat or hurry this, add --from 2",
-    );
+    shop.expect(0, "rollback code --detach", "rolling code back from v2 to v1 (used by shop)");
     shop.wait_for_reloads(1).await;
-    shop.expect(0, "rollback code", "already rolled back from v2 to v1");
-    shop.expect(0, "rollback code --now", "already rolled back from v2 to v1");
+    shop.expect(3, "rollback code --wait 1s", "already being rolled back from v2 to v1");
+    shop.expect(0, "rollback code --now --detach", "already being rolled back from v2 to v1");
     shop.wait_for_pages("good").await;
     shop.unblock_reloads();
-    shop.expect(0, "rollback code --from 2 --wait 1m", "code v3: 2 of 2 machines done");
+    shop.expect(0, "rollback code --from 2", "code v3");
 
-    let declined = shop.press_enter_at("rollback code");
-    assert!(declined.status == Some(1) && declined.stdout.contains("content of v2? [y/N]"), "{declined:?}");
-    assert_eq!(shop.latest(), 3);
-    shop.expect(0, "rollback code --wait 1m", "warning: v2 was rolled back by v3");
-    assert_eq!(shop.pages(), ["bad"; 2]);
+    for command in ["rollback code", "rollback code --now", "rollback code --yes", "rollback code --from 2"] {
+        shop.expect(0, command, "already rolled back from v2 to v1, as v3, so nothing has changed");
+    }
+    shop.workspace.write("code/page", "bad");
+    shop.workspace.refuses("push code", "--again");
+    assert_eq!((shop.latest(), shop.pages()), (3, ["good"; 2].map(str::to_owned)));
+    shop.expect(0, "push code --again", "code v4: 2 of 2 machines done");
 
+    // The hotfix and the rollback both get the number 5.
     shop.workspace.write("code/page", "broken hotfix");
-    shop.expect(1, "push code --wait 1m", "aborted");
-    shop.expect(0, "rollback code --wait 1m", "stay on v4; to leave v4 too, run `grapevine rollback code --from 4`");
-    shop.expect(0, "rollback code --from 4 --wait 1m", "code v5");
+    shop.expect(1, "push code", "aborted");
+    shop.expect(0, "rollback code", "stay on v4; to leave v4 too, run `grapevine rollback code --from op-");
+    shop.expect(0, "rollback code", "already discarded");
+    shop.expect(0, "rollback code --from 4", "code v5");
     assert_eq!(shop.pages(), ["good"; 2]);
 
     shop.push("code", "next");
-    shop.expect(0, "rollback code --from 4 --now --wait 1m", "has changed again since");
+    shop.expect(0, "rollback code --from 4 --now", "has changed again since");
     shop.push("code", "last");
     shop.expect(2, "rollback code --from 6", "has changed since v6");
     shop.expect(2, "rollback shop", "run `grapevine rollback code`");
-    assert_eq!(shop.latest(), 7);
+
+    // The previous version is one that a machine has rejected.
+    shop.workspace.write("code/page", "broken");
+    shop.expect(1, "push code --now", "failed");
+    shop.push("code", "fix");
+    shop.expect(2, "rollback code", "run `grapevine rollback code --to 8` or `grapevine rollback code --to 7`");
+    let declined = shop.press_enter_at("rollback code");
+    assert!(declined.status == Some(1) && declined.stdout.contains("content of v7? [y/N]"), "{declined:?}");
+    assert_eq!(shop.latest(), 9);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -168,14 +185,12 @@ mod slow {
         shop.push("code", "good");
         shop.workspace.run("policy code --stages 100%,pause --max-parallel 1 --soak 0");
         shop.workspace.write("code/page", "bad");
-        shop.workspace.run("push code");
-        shop.wait_for_pages("bad").await;
-        eventually("the rollout has paused", async || shop.workspace.run("ls").contains("paused")).await;
+        shop.expect(3, "push code", "paused");
 
         shop.block_reloads();
-        shop.expect(0, "rollback code", "discarding the candidate v3");
+        shop.expect(0, "rollback code --detach", "discarding the candidate v3");
         shop.wait_for_reloads(1).await;
-        shop.expect(0, "rollback code --now", "already discarded");
+        shop.expect(0, "rollback code --now --detach", "already discarded");
         shop.wait_for_pages("good").await;
         assert_eq!(shop.latest(), 2);
     }
@@ -192,9 +207,9 @@ mod slow {
         shop.workspace.run("push code --with env=env --wait 1m");
 
         shop.block_reloads();
-        shop.expect(0, "rollback code", "alice/env also returns to v1");
+        shop.expect(0, "rollback code --detach", "alice/env also returns to v1");
         shop.wait_for_reloads(1).await;
-        shop.expect(0, "rollback env --now", "code v3: unchanged");
+        shop.expect(0, "rollback env --now --detach", "env is already being rolled back");
         shop.wait_for_pages("good").await;
         assert_eq!(shop.latest(), 3);
     }
@@ -206,13 +221,13 @@ mod slow {
         shop.push("code", "good");
 
         shop.block_reloads();
-        shop.workspace.run("restart shop");
+        let first = shop.workspace.run("restart shop --detach");
         shop.wait_for_reloads(1).await;
         let status = || Outcome::from(shop.workspace.command("status --service shop --json").output().unwrap()).stdout;
         eventually("the other machine waits", async || status().contains("\"reason\"")).await;
-        shop.expect(0, "restart shop --now", "restarting at once");
+        assert_eq!(shop.workspace.run("restart shop --now --detach"), first);
         shop.wait_for_reloads(2).await;
-        shop.workspace.run("restart shop --now");
+        assert_eq!(shop.workspace.run("restart shop --now --detach"), first);
         shop.unblock_reloads();
         shop.workspace.run("status --service shop --wait 1m");
         assert_eq!(shop.workspace.read("reloads").lines().count(), 2);
@@ -225,7 +240,7 @@ mod slow {
         shop.push("code", "one");
         shop.workspace.run("policy code --stages 1,100% --max-parallel 1 --soak 1h");
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
 
         let id = shop.workspace.json::<Vec<VersionOut>>("history code").remove(0).file.id;
         let is_soaking = |it: &ReleaseOut| it.machines.iter().any(|machine| machine.soak_ends_at.is_some());
@@ -267,7 +282,12 @@ mod slow {
         let tokens = ["staging", "staging --scope production"]
             .map(|scope| manage(&format!("token create alice --scope {scope}")));
         let restart = |token: &str| -> Outcome {
-            shop.workspace.command("restart shop").env("GRAPEVINE_TOKEN", token.trim()).output().unwrap().into()
+            shop.workspace
+                .command("restart shop --detach")
+                .env("GRAPEVINE_TOKEN", token.trim())
+                .output()
+                .unwrap()
+                .into()
         };
         eventually("the restart is refused", async || restart(&tokens[0]).stderr.contains("its own name")).await;
         assert_eq!(restart(&tokens[1]).status, Some(0));
@@ -281,7 +301,7 @@ mod slow {
         shop.push("code", "one");
         shop.workspace.run("machines drain web-1 --wait 1m");
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         let status = || Outcome::from(shop.workspace.command("status code").output().unwrap()).stdout;
         eventually("the wait advises a rename", async || status().contains("hold it and rename its service")).await;
 

@@ -43,7 +43,7 @@ trap 'export -p > .variables' EXIT
 set -aeuo pipefail
 "#;
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 

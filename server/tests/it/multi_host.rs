@@ -35,6 +35,7 @@ use crate::content::random_bytes;
 use crate::deployments::live_versions::live_versions_outlast_retention_and_restarts;
 use crate::fleet_configuration::published::configuration_is_pushed_staged_and_rolled_back;
 use crate::gate::limit_holds_while_a_host_is_killed;
+use crate::incidents::operations::each_request_is_awaited_and_keeps_its_outcome;
 use crate::incidents::repeated_rollback_never_restores_the_bad_release_unasked;
 use crate::operate::orders_outlast_their_host;
 use crate::releases::history_tells_who_published_what_and_how_it_went;
@@ -393,6 +394,14 @@ mod slow {
     async fn repeated_rollback_continues_the_first_on_shared_storage() {
         let storage = Storage::new();
         repeated_rollback_never_restores_the_bad_release_unasked(&storage.first_host(&[])).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn operations_keep_their_outcomes_on_shared_storage() {
+        let storage = Storage::new();
+        let receiver = Receiver::start().await;
+        let mut host = storage.first_host(&["--notify", &receiver.url]);
+        each_request_is_awaited_and_keeps_its_outcome(&mut host, &receiver).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

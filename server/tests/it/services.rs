@@ -132,7 +132,7 @@ pub(crate) async fn names_of_a_service_share_one_limit(fleet: &Fleet) {
 async fn configuration_that_breaks_the_service_fails_at_one_machine() {
     let fleet = Fleet::cluster(0, &[]);
     let site = serve(&fleet, 3, &[CODE]).await;
-    site.push("env", "bad", "", 0);
+    site.push("env", "bad", " --detach", 0);
     let report = site.define(&[CODE, ENV], 1);
     assert!(
         report.contains("1 failed, 2 waiting") && report.contains("alice/env fails in the running service"),

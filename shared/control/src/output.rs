@@ -7,7 +7,8 @@
 use crate::wire::delivery::DeliveryOut;
 use crate::wire::deploy_status::VersionOut;
 use crate::wire::facts::{ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Purpose};
-use crate::wire::operation::{Operation, OperationOut};
+use crate::wire::operation::Operation;
+use crate::wire::operation_status::OperationOut;
 use crate::wire::release_status::ReleaseOut;
 use crate::wire::rollout::StagesOut;
 use crate::wire::service_status::ServiceStatus;

@@ -7,8 +7,9 @@ pub mod coordinator;
 pub mod gate;
 pub mod last_good;
 pub mod participant;
-pub mod record;
+
 pub mod rollback;
 pub mod services;
 pub mod set;
 mod trial;
+pub mod withdrawal;

@@ -130,7 +130,7 @@ impl Client {
         let query = match goal {
             Goal::Latest => String::new(),
             Goal::From(version) => format!("?from={version}"),
-            Goal::FromOperation(id) => format!("?from={id}"),
+            Goal::FromOperation(id) => format!("?operation={id}"),
             Goal::To(version) => format!("?to={version}"),
         };
         self.fetch(Method::GET, &format!("/files/{}/rollback{query}", percent_encode(id)), STALL_TIMEOUT).await?.json()

@@ -5,7 +5,6 @@ use grapevine_base::names::Name;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesOut;
-
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use shared::ids::UserId;

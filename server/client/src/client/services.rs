@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
 use grapevine_control::wire::machine::{MachineOut, OrderedMachine};
-use grapevine_control::wire::operation::{Operation, OperationId, OperationOut};
+use grapevine_control::wire::operation::{Operation, OperationId};
+use grapevine_control::wire::operation_status::OperationOut;
 use grapevine_control::wire::service_status::ServiceStatus;
 use reqwest::Method;
 use shared::ids::PeerId;

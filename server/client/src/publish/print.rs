@@ -15,13 +15,11 @@ use shared::wire::rest::FileOut;
 use crate::deployed::Deployed;
 use crate::duplicates::Duplicates;
 use crate::report;
-use crate::terminal::align;
 pub use crate::terminal::print_json as json;
+use crate::terminal::{align, shorten, whole_seconds};
 
 /// Number of hexadecimal digits shown of a content hash.
 const HASH_DIGITS: usize = 12;
-/// `history --json` has the whole message.
-const MAX_SUBJECT_CHARS: usize = 100;
 
 /// `restored` is the version whose content a rollback published.
 pub fn publication(
@@ -117,13 +115,6 @@ fn describe(note: &Note, subject: String) -> [String; 2] {
     [printable(note.publisher.as_deref().unwrap_or_default()), shorten(subject)]
 }
 
-pub(crate) fn shorten(mut line: String) -> String {
-    if let Some((end, _)) = line.char_indices().nth(MAX_SUBJECT_CHARS) {
-        line.replace_range(end.., "…");
-    }
-    line
-}
-
 /// Like [`own_names`], for the files of several owners.
 pub fn all_names(files: &[DeliveryOut], deployed: &Deployed, out: &mut impl Write) -> io::Result<()> {
     let duplicates = Duplicates::among(files.iter().map(|file| (file.name(), file.id.as_str())));
@@ -166,8 +157,4 @@ fn kind(file: &FileOut) -> &'static str {
 
 fn time(file: &FileOut) -> String {
     whole_seconds(&file.updated_at)
-}
-
-pub(crate) fn whole_seconds(time: &str) -> String {
-    time.split_once('.').map_or_else(|| time.to_owned(), |(seconds, _)| format!("{seconds}Z"))
 }

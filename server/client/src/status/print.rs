@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::release_status::ReleaseOut;
 use shared::format::counted;
 
@@ -24,7 +25,11 @@ impl Delivery {
             return print_json(&self.out, out);
         }
         if let Some(release) = &self.release {
-            facts::summary(&self.out.filename, &release.facts).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+            // The report of the rollout follows, and says more.
+            let operation =
+                release.facts.operation.clone().filter(|it| it.stage.is_none() || self.unpromoted().is_none());
+            let facts = FleetFacts { operation, ..release.facts.clone() };
+            facts::summary(&self.out.filename, &facts).iter().try_for_each(|line| writeln!(out, "{line}"))?;
         }
 
         let machines = if self.is_stale { Vec::new() } else { self.out.machines.clone() };

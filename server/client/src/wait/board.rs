@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _, Write as _};
-
 use std::time::Duration;
 
 use grapevine_control::wire::facts::{ActivityState, Changing};
+use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use grapevine_control::wire::vitals::Step;
 use indicatif::{ProgressBar, ProgressStyle};
 use shared::format::{counted, natural, printable};
 use tokio::time::Instant;
 
 use crate::progress::BARS;
+use crate::rollout;
 use crate::terminal::align;
 
 /// How long a check must keep failing before a pipe hears of it. Most services fail their first checks.
@@ -32,6 +33,25 @@ pub(crate) struct Frame {
     pub(crate) done: u64,
     pub(crate) total: u64,
     pub(crate) changing: Vec<Changing>,
+}
+
+impl Frame {
+    /// Shows an open rollout, or the machines that have yet to leave one that has ended.
+    pub(super) fn of_rollout(owner: &str, name: &str, stages: &StagesOut) -> Self {
+        // A rollout runs without a trial for a moment before every stage.
+        let is_lull = stages.state == StagesState::Running && stages.trying.is_empty();
+        Self {
+            line: if stages.is_open() {
+                rollout::progress(owner, name, stages)
+            } else {
+                rollout::reverting(owner, name, stages).unwrap_or_default()
+            },
+            cadence: if is_lull { Cadence::Lasting } else { Cadence::Each },
+            done: stages.healthy as u64,
+            total: stages.machines as u64,
+            changing: stages.changing.clone(),
+        }
+    }
 }
 
 /// When a pipe gets a line that has changed.

@@ -8,16 +8,16 @@ use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::wire::fleet::RolloutState;
 use shared::wire::rest::FileOut;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::client::Client;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
+use crate::facts;
 use crate::wait::board::is_in_place;
 use crate::wait::notices::Notices;
 use crate::wait::verdict::Terms;
 use crate::wait::{Cadence, Frame, INTERVAL, Outlook, Reading, Subject, Wait};
-use crate::{facts, rollout};
 
 /// Longest single poll, below the usual one-minute read timeout of proxies.
 const MAX_POLL: Duration = Duration::from_secs(30);
@@ -164,6 +164,7 @@ impl Subject for Delivery {
             if !was_stale {
                 self.give_notice(client, *terms).await;
             }
+            debug!("waiting for {:?} v{}: {}", self.out.filename, self.out.version, self.out.counts);
             let is_watched = was_stale || terms.has_published || terms.min.is_some() || is_in_place();
             self.poll(client, *terms, Some(if is_watched { INTERVAL } else { MAX_POLL })).await?;
 
@@ -182,7 +183,7 @@ impl Subject for Delivery {
         let out @ DeliveryOut { counts, .. } = &self.out;
         if let Some(stages) = self.unpromoted() {
             let outlook = if stages.settled { Outlook::Hopeless } else { Outlook::Open };
-            let frame = rollout::frame(&out.owner_id, &out.filename, stages);
+            let frame = Frame::of_rollout(&out.owner_id, &out.filename, stages);
             return Reading { verdict: terms.verdict(out), outlook, frame, downloading_bytes: out.size_bytes };
         }
 

@@ -1,7 +1,6 @@
 //! The warnings during a wait: the machines that are absent, and what holds an update up in the server.
 
 use std::collections::BTreeSet;
-
 use std::time::Duration;
 
 use grapevine_base::hint::Hint;

@@ -1,14 +1,15 @@
 //! The wait for an operation. The server decides its outcome, and only `--min` and `--accept-legacy` can end it earlier.
 
-use grapevine_control::wire::operation::{Operation, OperationId, OperationOut, OperationState};
+use grapevine_control::wire::operation::{Operation, OperationId, OperationState};
+use grapevine_control::wire::operation_status::OperationOut;
 use tracing::warn;
 
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
+use crate::operations;
 use crate::wait::notices::Notices;
 use crate::wait::verdict::{Terms, Until};
 use crate::wait::{Cadence, Frame, INTERVAL, Outlook, Reading, Subject, Wait};
-use crate::{operations, rollout};
 
 #[derive(Debug)]
 pub struct Followed {
@@ -64,7 +65,7 @@ impl Followed {
         let OperationOut { operation, changing, stages, .. } = &self.out;
         let name = operation.subject.as_ref().and_then(|it| it.name.split_once('/'));
         if let Some((stages, (owner, name))) = stages.as_ref().filter(|_| operation.stage.is_some()).zip(name) {
-            return rollout::frame(owner, name, stages);
+            return Frame::of_rollout(owner, name, stages);
         }
 
         let (line, cadence) = if operation.kind.is_release() {

@@ -88,7 +88,7 @@ use crate::routes::{
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 20] = [
+const UNRESERVED_ROUTES: [&str; 22] = [
     "/checks/{*name}",
     "/checksums/{*name}",
     "/chunks/{*name}",
@@ -103,6 +103,8 @@ const UNRESERVED_ROUTES: [&str; 20] = [
     "/names",
     "/names/{*name}",
     "/notifications/test",
+    "/operations",
+    "/operations/{id}",
     "/releases",
     "/rollouts",
     "/services",

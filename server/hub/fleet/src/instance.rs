@@ -4,7 +4,6 @@ use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::{Activity, DeploymentReport, MISCONFIGURED};
 use grapevine_control::wire::facts::{ActivityOut, ActivityState, HealthState, MachineFacts, Purpose};
 use grapevine_control::wire::service::Presence as Membership;
-
 use grapevine_control::wire::slot::{Cause, Maintenance, NameReport, ServiceReport};
 use grapevine_control::wire::vitals::{Check, Step, Vitals, Work};
 use shared::format::printable;

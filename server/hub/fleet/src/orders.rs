@@ -4,14 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::record::{Asker, Record};
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::operation::{OperationId, OperationMachine};
+use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::service_status::{ServiceGroup, ServiceStatus};
-
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
-
 use shared::format::printable;
 use shared::ids::PeerId;
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use grapevine_base::clock;
 use grapevine_base::error_chain::explain;
-use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::facts::Changing;
 use grapevine_control::wire::operation::{Operation, OperationId, OperationOutcome, OperationState};
+use grapevine_control::wire::record::Record;
 use grapevine_storage::store::Store;
+use grapevine_storage::store::cases::Case;
 use grapevine_storage::store::error::StoreError;
-use grapevine_storage::store::operations::Case;
 use grapevine_storage::store::releases::Release;
 use tokio::select;
 use tokio::sync::watch;

@@ -34,7 +34,6 @@ use crate::Fleet;
 use crate::machine::Machine;
 use crate::rollout_driver::backend::{Backend, Server};
 use crate::roster::services::Declared;
-
 use crate::versions::key_of;
 
 mod backend;

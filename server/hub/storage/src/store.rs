@@ -11,6 +11,7 @@
 pub mod announcements;
 pub mod bad_blobs;
 mod candidate_blob;
+pub mod cases;
 mod catalogue;
 mod changes;
 pub mod commit;

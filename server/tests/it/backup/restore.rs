@@ -120,6 +120,7 @@ mod slow {
         workspace.run(&format!("restore b --data-dir {}", fleet.server.dir().display()));
         fleet.server.restart();
         assert!(workspace.expect(1, "status app").stdout.starts_with("app v1: 0 of 1 machine done"));
+        assert_refuses_writes(&fleet).await;
 
         web.restart();
         let is_recovered = async || {
@@ -156,7 +157,8 @@ mod slow {
         eventually("the version is recovered without its content", is_recovered).await;
         fleet.replace(&second, b"three").await;
         fleet.wait_for("/ready", |ready: &ReadyOut| !has_bad_content(ready)).await;
-        workspace.run("rollback app");
+        workspace.expect(2, "rollback app");
+        workspace.run("rollback app --to 1");
         assert_eq!(content(&fleet, &first).await, b"one");
         workspace.run(&format!("backup later --data-dir {}", fleet.server.dir().display()));
     }
@@ -175,13 +177,18 @@ mod slow {
         original.server.kill();
 
         let restored = start_restored(&workspace, 0);
-        restored.server.process().wait_for_log(RECOVERED);
-        let ready: ReadyOut = restored.get("/ready").await;
-        assert!(ready.conditions.iter().any(|condition| condition.name == Condition::CatalogueBehind));
+        let is_behind = async || {
+            let ready: ReadyOut = restored.get_response("/ready").await.json().await.unwrap();
+            ready.conditions.iter().any(|it| it.name == Condition::Restoring && it.detail.contains("unsigned versions"))
+        };
+        eventually("the server has compared its catalogue", is_behind).await;
+        assert_refuses_writes(&restored).await;
         assert_eq!(content(&restored, &file).await, b"1");
         // The machine has another version than the one that this server considers current.
         assert!(!restored.wait_for_states(&file, &[("web", RolloutState::Failed)]).await.complete);
-        assert_eq!(restored.replace(&file, b"3").await.version, 3);
+
+        restored.post("/recover").await.error_for_status().unwrap();
+        assert_eq!(restored.replace(&newer, b"3").await.version, 3);
     }
 
     #[tokio::test]

@@ -44,7 +44,7 @@ async fn search_for_rollback_reaches_its_guide_behind_a_prefix() {
     let permission = json!({"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]});
     browser.devtools("Browser.grantPermissions", permission).await;
     browser.click(".code button").await;
-    browser.wait_until("return await navigator.clipboard.readText() == 'grapevine rollback shop --wait'").await;
+    browser.wait_until("return await navigator.clipboard.readText() == 'grapevine rollback shop'").await;
 
     browser.click("nav a[href$='reference/service-keys']").await;
     wait_for_title(&browser, "Keys of a service").await;

@@ -94,7 +94,7 @@ impl Fleet {
     fn push_page(&self, service: &str, page: &str) {
         fs::create_dir_all(self.installation.path(service)).unwrap();
         fs::write(self.installation.path(service).join("page"), page).unwrap();
-        self.installation.run(&format!("push {service} --name {service}/app"));
+        self.installation.run(&format!("push {service} --name {service}/app --detach"));
     }
 
     async fn put_with_scoped_token(&self, name: &str, content: &'static str) -> u16 {

@@ -17,6 +17,15 @@ use super::snapshot::{Snapshot, Surface, add};
 use super::{PACKAGING, Release, V0_7, assert_contains, elements, fields};
 use crate::support::app::App;
 
+/// What the recorded operations have replaced: a subject, the start of its items, and words of the upgrade step.
+const REPLACED: [(&str, &str, &str); 5] = [
+    ("OperationKind", "$=rollout", "replace `rollout` and `update`"),
+    ("OperationKind", "$=update", "replace `rollout` and `update`"),
+    ("RestartState", "$", "the schema `RestartState`"),
+    ("ServiceMachine", "$.restart>RestartState", "the schema `RestartState`"),
+    ("RollbackPlan", "$.withdrawn_by", "`withdrawn_by`"),
+];
+
 /// Lists `path` and the types (`path:type`), fields (`path.field`), enum values (`path=value`) and references
 /// (`path>Name`) of a schema.
 fn schema_items(path: &str, schema: &Value) -> Vec<String> {
@@ -74,7 +83,14 @@ async fn openapi_operations_and_schemas_remain() {
     for (name, schema) in fields(&document["components"]["schemas"]) {
         add(&mut current, name, schema_items("$", schema));
     }
-    Snapshot::of("openapi.txt").assert_nothing_removed(&current);
+
+    let mut released = Snapshot::of("openapi.txt");
+    let upgrades = std::fs::read_to_string(crate::manual::root().join("docs/operate/upgrades.md")).unwrap();
+    for (subject, prefix, step) in REPLACED {
+        assert!(upgrades.contains(step), "{subject} {prefix} has no upgrade step");
+        released.entries.retain(|(own, item)| own != subject || !item.starts_with(prefix));
+    }
+    released.assert_nothing_removed(&current);
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ async fn kill_during(site: &mut Site, step: &str, page: &str) {
     site.take_hook_runs();
     site.workspace.write(&format!("hold-{step}"), "");
     site.workspace.write("site/page", page);
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     eventually("the hook runs", async || site.hook_log().contains(&format!("{step} {page}"))).await;
     site.web.kill();
     fs::remove_file(site.workspace.path(&format!("hold-{step}"))).unwrap();
@@ -29,7 +29,7 @@ async fn reload_that_outlives_the_peer_finishes_before_the_next() {
     let mut site = Site::start("", &[]).await;
     site.workspace.write("hold-reload", "");
     site.workspace.write("site/page", "a");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     let is_running = async || !site.workspace.read("srv/.live.releases/command").is_empty();
     eventually("the reload starts", async || site.hook_log().contains("reload")).await;
     eventually("the reload is recorded", is_running).await;
@@ -54,7 +54,7 @@ async fn reload_can_still_print_after_the_peer_is_killed() {
     );
     write_script(site.workspace.path("hook"), script);
     site.workspace.write("site/page", "a");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     eventually("the reload runs", async || site.workspace.path("started").exists()).await;
     site.web.kill();
     fs::remove_file(site.workspace.path("started")).unwrap();
@@ -69,11 +69,11 @@ async fn interrupted_restore_is_completed() {
     site.workspace.write("site/fail-reload", "");
     site.workspace.write("hold-reload", "");
     site.workspace.write("site/page", "bad");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     eventually("the restore runs", async || site.hook_log().ends_with("reload good good\n")).await;
     site.web.kill();
     fs::remove_file(site.workspace.path("hold-reload")).unwrap();
-    site.workspace.run("rollback site");
+    site.workspace.run("rollback site --detach");
     site.take_hook_runs();
     site.web.restart();
     site.workspace.run("status site --wait 1m");
@@ -89,7 +89,7 @@ async fn release_that_is_overtaken_after_a_kill_stays_until_the_next_change() {
     site.push("a", 0);
     site.workspace.write("hold-reload", "");
     site.workspace.write("site/page", "b");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     eventually("the reload runs", async || site.hook_log().contains("reload b")).await;
     eventually("the reload is recorded", async || !site.workspace.read("srv/.live.releases/command").is_empty()).await;
     site.web.kill();
@@ -97,7 +97,7 @@ async fn release_that_is_overtaken_after_a_kill_stays_until_the_next_change() {
 
     // The restarted peer waits for the old reload, and has v3 by the time that it ends.
     site.workspace.write("site/page", "c");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     let file = state(&site).releases.live.unwrap().file;
     site.web.process().wait_for_log(Line::Holds(&file, Version(3)));
     fs::remove_file(site.workspace.path("hold-reload")).unwrap();
@@ -164,7 +164,7 @@ mod slow {
         site.push("0", 0);
         for round in 1..=kills {
             write(&site, round);
-            site.workspace.run("push site");
+            site.workspace.run("push site --detach");
             let release = format!("v{}", round + 1);
             let deadline = Instant::now() + TIMEOUT;
             while !site.releases().contains(&release) {

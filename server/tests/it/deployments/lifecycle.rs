@@ -19,10 +19,10 @@ async fn check_of_a_superseded_version_is_cancelled() {
     let site = Site::start("timeout = '1h'", &[]).await;
     site.workspace.write("hold-check", "");
     site.workspace.write("site/page", "a");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     eventually("the check runs", async || site.hook_log() == "check a -\n").await;
     site.workspace.write("site/page", "b");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     eventually("the next check runs", async || site.hook_log().ends_with("check b -\n")).await;
     fs::remove_file(site.workspace.path("hold-check")).unwrap();
     site.push("b", 0);

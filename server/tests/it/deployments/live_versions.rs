@@ -51,7 +51,8 @@ pub(crate) async fn live_versions_outlast_retention_and_restarts(writer: &mut Fl
     };
     let outcomes = || {
         let history = history();
-        [0, 18, 19].map(|index| history[index].outcome.map(|Outcome { live, failed, offline }| [live, failed, offline]))
+        [0, 18, 19]
+            .map(|index| history[index].outcome.map(|Outcome { live, failed, offline, .. }| [live, failed, offline]))
     };
     // `spare` may have died before it reported to the second host, which then learns of it from the first.
     eventually_eq(retained, vec![(20, 0), (19, 0), (2, 1), (1, 1)]).await;

@@ -30,7 +30,7 @@ async fn failing_commands_cannot_change_the_live_release_through_links() {
         write_script(site.workspace.path("hook.new"), script);
         fs::rename(site.workspace.path("hook.new"), site.workspace.path("hook")).unwrap();
         site.workspace.write("site/page", format!("bad {step}"));
-        site.workspace.run("push site");
+        site.workspace.run("push site --detach");
         site.web.process().wait_for_log(format!("failed: {step}: "));
         // A failed check is repeated, and each run writes again.
         let is_intact =
@@ -88,7 +88,7 @@ async fn first_accepted_release_seeds_shared_paths_that_the_group_may_write() {
     site.workspace.write("site/fail-check", "");
     site.workspace.write("site/data/seed", "bad");
     site.workspace.write("site/page", "a");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     site.web.process().wait_for_log("v1 failed");
     fs::remove_file(site.workspace.path("site/fail-check")).unwrap();
     site.workspace.write("site/data/seed", "good");
@@ -261,7 +261,7 @@ mod slow {
         site.push("good", 0);
         site.workspace.write("srv/live/page", "edited");
         site.workspace.write("site/fail-check", "");
-        site.workspace.run("push site");
+        site.workspace.run("push site --detach");
         site.web.process().wait_for_log("alice/site has 1 file modified or deleted locally (page)");
     }
 }

@@ -32,7 +32,7 @@ async fn copy_to_another_disk_is_whole_or_absent() {
     let filler = DiskFiller::fill(&disk);
     fs::remove_file(disk.join("gap")).unwrap();
     site.workspace.write("site/page", "a");
-    site.workspace.run("push site");
+    site.workspace.run("push site --detach");
     site.web.process().wait_for_log("No space left");
     assert!(!disk.join("data").exists() && !site.workspace.path("srv/live").exists());
 

@@ -62,7 +62,7 @@ async fn new_label_adds_its_deployments() {
     let web = Operator::machine(&fleet, "web-1", &[]).await;
     operator.workspace.write("fleet/shop.toml", operator.table("web-1", "shop", "health") + "labels = 'role=web'");
     operator.push_configuration(0);
-    operator.push("shop", "one", "", 0);
+    operator.push("shop", "one", " --detach", 0);
     wait_until_saved(&fleet, "web-1").await;
     cluster_command(fleet.server.dir(), &["label", "web-1", "role=web"]);
     cluster_command(web.dir(), &["renew", &fleet.server.addr]);

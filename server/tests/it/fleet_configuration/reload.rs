@@ -33,7 +33,7 @@ async fn removal_reverts_a_running_trial() {
     let web = operator.local_machine(&fleet, &operator.table("web-1", "shop", "health"), &[]).await;
     operator.push("shop", "one", " --wait 1m", 0);
     operator.workspace.run("policy shop --stages 1 --soak 1h");
-    operator.push("shop", "two", "", 0);
+    operator.push("shop", "two", " --detach", 0);
     operator.wait_for_page("web-1/shop", "two").await;
     operator.reload(&web, "");
     web.process().wait_for_log("removed the deployment of alice/shop");
@@ -49,7 +49,7 @@ async fn config_from_can_be_removed_during_its_trial() {
     operator.push_configuration(0);
     operator.workspace.run("policy fleet --stages 1 --soak 1h");
     operator.workspace.write("fleet/shop.toml", operator.table("web-1", "shop", "health"));
-    operator.workspace.run("push fleet");
+    operator.workspace.run("push fleet --detach");
     web.process().wait_for_log("added a deployment of alice/shop");
     operator.reload(&web, "");
     web.process().wait_for_logs(&["removed the deployment of alice/shop", "removed the deployment of alice/fleet"]);
@@ -90,7 +90,7 @@ mod slow {
         assert_eq!(operator.take_reloads(), retry);
 
         // Another name takes the path over.
-        operator.push("blog", "post", "", 0);
+        operator.push("blog", "post", " --detach", 0);
         operator.reload(&web, &shop.replace("alice/shop", "alice/blog"));
         operator.wait_for_page("web-1/shop", "post").await;
         operator.wait_for_output("status shop", "no longer deployed on any machine").await;
@@ -161,7 +161,7 @@ mod slow {
         fs::rename(workspace.path("unmounted"), workspace.path("mount")).unwrap();
         operator.wait_for_output("status shop", "1 of 1 machine done").await;
         fleet.wait_for_machines(|all| all.iter().all(|it| !it.has_condition(ConditionCode::ConfigInvalid))).await;
-        operator.push("blog", "two", "", 0);
+        operator.push("blog", "two", " --detach", 0);
         for app in ["blog", "shop"] {
             workspace.run(&format!("status {app} --wait 1m"));
             assert_eq!(workspace.read(&format!("{app}.live/page")), "two");
@@ -177,7 +177,7 @@ mod slow {
         let operator = Operator::new(&fleet);
         let hook = operator.workspace.path("mount/hook");
         let _web = fleet.new_machine("web-1").flags(&["--on-held", hook.to_str().unwrap()]).start().await;
-        operator.push("shop", "one", "", 0);
+        operator.push("shop", "one", " --detach", 0);
         operator.wait_for_output("status shop", "program not found").await;
         operator.workspace.write("mount/hook", "");
         write_script(&hook, "#!/bin/sh\n");

@@ -31,6 +31,7 @@ mod slow {
         let operator = Operator::start().await;
         let [rollback, rolled_back] = blocks("A release is bad");
         assert_printed(&operator.enter(&rollback), &rolled_back);
+        assert_printed(&operator.enter(&rollback), "nothing has changed");
         assert_eq!(operator.take_starts(), ["good bad good"; 3]);
 
         let [rollback, rolled_back, restart, restarted] = blocks("The fleet hangs");
@@ -49,11 +50,11 @@ mod slow {
         operator.workspace.write("web-1/broken", "");
         operator.wait_for_status("1 unhealthy").await;
         operator.take_starts();
-        operator.workspace.run("restart shop");
+        operator.workspace.run("restart shop --detach");
         operator.wait_for_status(blocked.trim()).await;
         operator.workspace.expect(1, "rollback shop --wait 1m");
 
-        assert_printed(&operator.enter(&hold), &confirmation);
+        assert_printed(&operator.enter(&hold), &confirmation.replace("admin", "alice"));
         operator.workspace.run("status shop --wait 1m");
         fs::remove_file(operator.workspace.path("web-1/broken")).unwrap();
         operator.enter(&unhold);
@@ -94,12 +95,12 @@ mod slow {
             let systemctl = format!("systemctl() {{ [ \"$*\" = 'restart shop' ]; ./step reload {machine}; }}\n");
             let relink =
                 format!("{find}{relink}").replace("/srv/shop", operator.workspace.path(machine).to_str().unwrap());
-            operator.enter(&format!("{systemctl}{relink}"));
+            operator.enter(&format!("{systemctl}{relink}{relink}"));
         }
-        assert_eq!(operator.take_starts(), ["good"; 3]);
+        assert_eq!(operator.take_starts(), ["good good"; 3], "each machine has had the commands twice");
 
         operator.fleet.server.restart();
-        operator.enter(&rollback);
+        operator.enter(&rollback.repeat(2));
         assert_eq!(start, "sudo systemctl start grapevine-peer\n");
         operator.peers.iter_mut().for_each(Node::restart);
         operator.workspace.run("status --service shop --wait 1m");

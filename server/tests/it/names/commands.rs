@@ -56,7 +56,7 @@ fn unusable_sources_are_refused_in_one_line() {
         ("push tree", "setuid"),
         ("push large", "size limit"),
         ("push empty --name ../a", "--name"),
-        ("push empty --min 95%", "--wait"),
+        ("push empty --min 95% --detach", "--detach"),
         ("push empty --wait --min 0", "--min"),
         ("pull a - --json", "--json"),
     ] {

@@ -54,8 +54,11 @@ async fn nginx(target: u16, directives: &str) -> (Nginx, u16) {
 pub(crate) async fn no_other_file_takes_over_a_staged_name(fleet: &Fleet) {
     let workspace = Workspace::new(fleet);
     let draft = fleet.upload("draft", b"draft").await;
-    let (app, _machine) = staged_app(fleet, &workspace);
+    // A name takes no second file once it is deployed.
+    workspace.write("app", "good");
+    workspace.run("push app");
     let duplicate = fleet.upload("app", b"bad").await;
+    let (app, _machine) = staged_app(fleet, &workspace);
     let request =
         |method, file: &FileOut| fleet.request(method, &format!("/files/{}", file.id)).header("if-match", "*");
     for request in [

@@ -1,6 +1,6 @@
 //! What commands get from the peer, and who sees what they print.
 
-use grapevine_control::wire::notification::NotifyEvent::Failed;
+use grapevine_control::wire::notification::NotifyEvent::{Failed, Operation};
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
@@ -52,7 +52,8 @@ async fn output_reaches_only_those_who_may_download_the_whole_service() {
     let _machine = fleet.new_machine("db").labels("role=db").config(&workspace.path("peer.toml")).start().await;
     workspace.write("settings", PASSWORD);
     workspace.write("code", "good");
-    let files: [FileOut; 2] = ["push settings --readers role=db", "push code --wait 1m"].map(|it| workspace.json(it));
+    let files: [FileOut; 2] =
+        ["push settings --readers role=db --detach", "push code --wait 1m"].map(|it| workspace.json(it));
 
     let users = [("alice", UserRole::User), ("guest", UserRole::Viewer), ("bob", UserRole::User)];
     let [owner, viewer, colleague] = users.map(|(name, role)| add_user_with_token(fleet.server.dir(), name, role));
@@ -62,8 +63,13 @@ async fn output_reaches_only_those_who_may_download_the_whole_service() {
     let pushed = run_as(&workspace, &owner, 1, "push code --now --wait 1m");
     assert!(pushed.stdout.contains(PASSWORD) || pushed.stderr.contains(PASSWORD), "{pushed:?}");
 
-    let message = receiver.expect(&[Failed]).await;
-    assert!(message.text.contains("the reload failed") && !format!("{message:?}").contains(PASSWORD), "{message:?}");
+    receiver.expect(&[Failed, Operation]).await;
+    for message in receiver.messages() {
+        assert!(
+            message.text.contains("the reload failed") && !format!("{message:?}").contains(PASSWORD),
+            "{message:?}"
+        );
+    }
     for token in [&viewer, &colleague] {
         assert_eq!(leaks(&fleet, token, &files).await, [""; 0]);
     }

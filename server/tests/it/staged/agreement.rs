@@ -22,7 +22,7 @@ use crate::staged::Web;
 /// Starts two machines, and pauses a rollout of the page `new` after the canary.
 async fn paused_rollout(fleet: &Fleet) -> Web {
     let web = Web::start(fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-    web.push("new", "", 0);
+    web.push("new", " --detach", 0);
     web.wait_for_state(fleet, StagesState::Paused).await;
     web
 }
@@ -127,7 +127,7 @@ mod slow {
     async fn open_rollout_does_not_hide_an_unhealthy_machine() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start_with_short_timers(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.write("sick-web-2", "");
         let counts = [(ReleaseState::Failed, 1), (ReleaseState::Healthy, 1)].into();
@@ -183,11 +183,11 @@ mod slow {
     async fn abort_names_the_version_that_the_machines_return_to() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
-        web.push("bad", "", 0);
+        web.push("bad", " --detach", 0);
         fleet.wait_for(&web.route("release"), |release: &ReleaseOut| release.count(ReleaseState::Failed) == 2).await;
         web.wait_for_pages(&["good"; 2]).await;
         web.workspace.run("policy site --stages 1,pause --soak 0");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         let report = web.workspace.run("rollout abort site");
         assert!(report.contains("revert to v1;"), "{report}");
@@ -204,7 +204,7 @@ mod slow {
             server.wait_for_values(&[("grapevine_rollouts_incomplete", count), (condition, count)]).await;
         };
         web.workspace.write("sick-web-1", "");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         wait_for(1).await;
         web.workspace.expect(1, "status site");
 
@@ -290,7 +290,7 @@ mod slow {
         wait_for(2, StagesState::Running, 3).await;
         wait_for(2, StagesState::Promoted, 3).await;
 
-        web.push("newer", "", 0);
+        web.push("newer", " --detach", 0);
         wait_for(3, StagesState::Paused, 2).await;
         web.workspace.run("rollout abort site");
         wait_for(3, StagesState::Aborted, 2).await;

@@ -30,7 +30,7 @@ async fn candidate_passes_its_stages_before_anything_else_sees_it() {
     web.workspace.run("policy site --stages 1,pause --max-parallel 2 --soak 200ms");
     let exported = fs::read(web.workspace.path("mirror/alice/site")).unwrap();
 
-    let started = web.push("new", "", 0);
+    let started = web.push("new", "", 3);
     assert!(started.stderr.contains("the stages do not cover mirror"), "{started:?}");
     let paused = web.wait_for_state(&fleet, StagesState::Paused).await;
     assert_eq!(
@@ -39,7 +39,7 @@ async fn candidate_passes_its_stages_before_anything_else_sees_it() {
     );
     let status = web.workspace.expect(1, "status site").stdout;
     assert!(
-        status.starts_with("site: stage 2 of 3: passed on 1 of 3 machines; paused because the policy waits"),
+        status.contains("v2 on 2\nsite: stage 2 of 3: passed on 1 of 3 machines; paused because the policy waits"),
         "{status}"
     );
     let files: Vec<FileOut> = fleet.get("/files").await;
@@ -67,7 +67,10 @@ async fn bad_candidate_reaches_one_machine_and_no_newcomer() {
     assert!(report.starts_with("site: stage 1 of 2: web-1 failed: health: connection refused\n"), "{report}");
     assert!(report.ends_with("site: aborted; all 3 machines are on v1\n"), "{report}");
     assert_eq!(web.take_reloads(), ["web-1 bad", "web-1 good"]);
-    assert_eq!(web.workspace.expect(1, "status site").stdout, report);
+    assert_eq!(
+        web.workspace.expect(1, "status site").stdout,
+        format!("site: healthy on 3 of 3 machines\nruns: v1 on 3\n{report}")
+    );
     let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
     assert!(metrics.contains("grapevine_staged_rollouts{state=\"aborted\"} 1\n"), "{metrics}");
     // A client of release 0.2.0 polls this route, and must see a failure.
@@ -163,14 +166,14 @@ mod slow {
 
         let waiting = web.start_push("new 2");
         web.wait_for_state(&fleet, StagesState::Paused).await;
-        web.push("new 3", "", 0);
+        web.push("new 3", " --detach", 0);
         assert_eq!(waiting.wait_with_output().unwrap().status.code(), Some(4));
         web.wait_for_state(&fleet, StagesState::Paused).await;
         assert_eq!(web.pages(), ["new 3", "good"]);
 
         web.push("urgent", " --now --wait 1m", 0);
         assert_eq!(web.pages(), ["urgent"; 2]);
-        web.push("new 4", "", 0);
+        web.push("new 4", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.run("rollback site --wait 1m");
         assert_eq!(web.pages(), ["urgent"; 2]);
@@ -188,7 +191,7 @@ mod slow {
     async fn deleting_the_name_ends_its_rollout() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.run("rm site");
         web.wait_for_pages(&["good", "good"]).await;

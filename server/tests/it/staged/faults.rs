@@ -64,7 +64,7 @@ pub(crate) async fn other_host_finishes_the_rollout(first: &mut Fleet, second: &
         second.wait_for_machine(name, MachineState::Online).await;
     }
     web.workspace.write("hold", "");
-    web.push("new", "", 0);
+    web.push("new", " --detach", 0);
     web.wait_for_pages(&["new", "good"]).await;
     first.server.kill();
     fs::remove_file(web.workspace.path("hold")).unwrap();
@@ -113,7 +113,7 @@ mod slow {
     async fn silence_during_a_trial_aborts_and_the_machine_reverts_at_its_next_start() {
         let fleet = Fleet::cluster(0, &[]);
         let mut web = Web::start(&fleet, 2, "1m", "--soak 1h").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_pages(&["new", "good"]).await;
         web.machines[0].kill();
         let report = web.workspace.expect(1, "status site --wait 1m").stdout;
@@ -142,7 +142,7 @@ mod slow {
         let mut web = Web::start(&fleet, 1, "1m", "--soak 1h").await;
         // A peer that dies during the reload reverts.
         web.workspace.write("hold-reload", "");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_pages(&["new"]).await;
         fleet.server.kill();
         web.machines[0].kill();
@@ -178,7 +178,7 @@ mod slow {
         let mut fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 1s").await;
         web.workspace.write("hold", "");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_pages(&["new", "good"]).await;
         fleet.server.kill();
         fs::remove_file(web.workspace.path("hold")).unwrap();
@@ -205,7 +205,7 @@ mod slow {
             fleet.server.restart();
         };
         web.workspace.run(&format!("backup before --data-dir {data}"));
-        web.push("new 1", "", 0);
+        web.push("new 1", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         restore(&mut fleet, "before");
         web.wait_for_pages(&["good", "good"]).await;
@@ -240,7 +240,7 @@ mod slow {
     async fn canary_that_restarts_without_a_server_reverts_at_its_deadline() {
         let mut fleet = Fleet::cluster(0, &[]);
         let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 5s").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         let is_soaking = async || web.workspace.read("web-1/.live.releases/state.json").contains("duration_ms");
         eventually("the canary soaks", is_soaking).await;
 

@@ -45,7 +45,7 @@ async fn shared_file_edited_by_rename_in_a_trial_survives_the_abort() {
     let web = Web::start_sharing(&fleet, 1, "1m", PAUSE_AFTER_CANARY, &[".env"]).await;
     web.workspace.write("site/.env", "old password");
     web.push("good", " --public --now --wait 1m", 0);
-    web.push("new", "", 0);
+    web.push("new", " --detach", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     web.edit_by_rename("new password");
     web.abort(&fleet).await;
@@ -59,7 +59,7 @@ async fn abort_undoes_what_a_confirmed_candidate_wrote_through_a_hard_link() {
     let web = Web::start(&fleet, 1, "1m", PAUSE_AFTER_CANARY).await;
     web.workspace.write("site/unchanged", "published");
     web.push("good", " --now --wait 1m", 0);
-    web.push("new", "", 0);
+    web.push("new", " --detach", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     fs::write(web.workspace.path("web-1/live/unchanged"), "written by the candidate").unwrap();
     web.abort(&fleet).await;
@@ -71,12 +71,12 @@ async fn staged_fix_cancels_the_hanging_health_check_of_a_restored_release() {
     let fleet = Fleet::cluster(0, &[]);
     let web = Web::start(&fleet, 1, "5m", PAUSE_AFTER_CANARY).await;
     web.push("new", " --now --wait 1m", 0);
-    web.push("other", "", 0);
+    web.push("other", " --detach", 0);
     web.wait_for_state(&fleet, StagesState::Paused).await;
     web.workspace.write("hold", "");
     web.workspace.run("rollout abort site");
     web.hold_health().await;
-    web.push("fixed", "", 0);
+    web.push("fixed", " --detach", 0);
     web.wait_for_pages(&["fixed"]).await;
 }
 
@@ -109,7 +109,7 @@ mod slow {
         web.workspace.write("site/open.db", "empty");
         web.workspace.write("site/settings.py", "debug");
         web.workspace.write("site/app.db", "empty");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         fleet.wait_for(&web.route("stages"), |stages: &StagesOut| stages.preparing.is_empty()).await;
         assert_eq!(web.read_shared("settings.py"), ["debug"; 2]);
@@ -187,7 +187,7 @@ mod slow {
         for pages in [&["new"][..], &["new", "good"]] {
             let fleet = Fleet::cluster(0, &[]);
             let web = Web::start(&fleet, pages.len(), "5m", PAUSE_AFTER_CANARY).await;
-            web.push("new", "", 0);
+            web.push("new", " --detach", 0);
             web.wait_for_state(&fleet, StagesState::Paused).await;
             web.hold_health().await;
             fleet.wait_for(&web.route("stages"), |stages: &StagesOut| stages.healthy == 0).await;
@@ -209,7 +209,7 @@ mod slow {
             if policy.is_empty() {
                 web.push("new", " --wait 1m", 0);
             } else {
-                web.push("new", "", 0);
+                web.push("new", " --detach", 0);
                 web.wait_for_state(&fleet, StagesState::Paused).await;
             }
             web.hold_health().await;
@@ -234,7 +234,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let mut web = Web::start(&fleet, 1, "1m", "--soak 1s").await;
         web.workspace.write("restart", "");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         let polling = Polling::start();
         while !fleet.get::<StagesOut>(&web.route("stages")).await.settled {
             let reloads = web.reloads();
@@ -290,7 +290,7 @@ mod slow {
         }
         web.workspace.run("status site --wait 1m");
         web.workspace.run(&format!("policy site {PAUSE_AFTER_CANARY}"));
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         assert_eq!(web.pages(), ["new", "good"]);
         web.push("good", " --readers role=db,tier=gold", 0);

@@ -37,7 +37,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         // If the machine falls ill before its first check after the restart, it waits for the whole timeout.
         let mut web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--stages 1,pause --soak 0").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         let is_confirmed = async || web.workspace.read("web-1/.live.releases/state.json").contains("confirmed");
         eventually("the machine knows that it is confirmed", is_confirmed).await;

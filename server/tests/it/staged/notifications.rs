@@ -46,7 +46,7 @@ pub(crate) async fn each_event_is_announced_once(hosts: &mut [Fleet], receiver: 
     );
     assert!(aborted.text.starts_with("The rollout of alice/site v4 by alice was aborted: web-1"), "{aborted:?}");
 
-    web.push("good 4", "", 0);
+    web.push("good 4", " --detach", 0);
     receiver.expect(&[Failed, Aborted, Paused]).await;
     web.workspace.run("rollout resume site");
     let promoted = receiver.expect(&[Failed, Aborted, Paused, Promoted]).await;
@@ -105,7 +105,7 @@ async fn acknowledged_abort_is_announced_after_a_crash() {
     fleet.server.variables.push(timers_divided_by(3));
     fleet.server.restart();
     let web = Web::start(&fleet, 1, SHORT_TIMEOUT, "--soak 10m").await;
-    web.push("good 2", "", 0);
+    web.push("good 2", " --detach", 0);
 
     (0..100).for_each(|_| receiver.refuse(StatusCode::SERVICE_UNAVAILABLE));
     web.workspace.run("rollout abort site");

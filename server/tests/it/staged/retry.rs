@@ -30,7 +30,7 @@ mod slow {
             };
             stages(&fleet.wait_for(&path, is_there).await)
         };
-        web.push("good 2", "", 0);
+        web.push("good 2", " --detach", 0);
         let forecast = paused_with(1).await;
         let count = |stage| forecast.values().filter(|it| **it == Some(stage)).count();
         assert_eq!((forecast["web-1"], [1, 3, 5].map(count)), (Some(1), [1, 2, 2]));
@@ -45,7 +45,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 3, SHORT_TIMEOUT, "--max-failures 1 --soak 50s").await;
         web.workspace.write("broken-web-1", "");
-        web.push("good 2", "", 0);
+        web.push("good 2", " --detach", 0);
         let browser = Browser::open(&format!("{}/ui/#releases/alice/site", fleet.url)).await;
         browser.wait_for_text("stages", "1 machine: 1 soaking, 4").await;
         browser.wait_for_count("[aria-label='Stages'] > :first-child [data-cell]", 2).await;

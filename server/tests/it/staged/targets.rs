@@ -83,7 +83,7 @@ mod slow {
         web.push("fixed", " --wait 1m", 0);
         web.workspace.run("promote site prod");
         web.workspace.run("policy site --stages 1,pause --soak 0");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.refuses("promote site prod", "a rollout is replacing site v3");
         web.workspace.run("promote site prod --version 2");
@@ -101,7 +101,7 @@ mod slow {
             outcome.stdout.contains("--max-parallel 25% --max-failures 50%") && outcome.stderr.is_empty(),
             "{outcome:?}"
         );
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         let policy = web.wait_for_state(&fleet, StagesState::Paused).await.policy;
         assert_eq!([policy.parallel_limit(), policy.failure_limit()], [Limit::Machines(1); 2]);
         // Clients of release 0.3.0 read `policy` in every pull.

@@ -22,7 +22,7 @@ impl Web {
         self.push("worse", " --now --wait 1m", 0);
         self.take_reloads();
         self.workspace.write("hold", "");
-        self.workspace.run("rollback site");
+        self.workspace.run("rollback site --detach");
         self.wait_for_waiting(fleet, waiting).await;
         eventually("a machine has its turn", async || self.workspace.path("held").exists()).await;
     }
@@ -68,7 +68,7 @@ async fn machine_that_was_killed_while_drained_is_undrained() {
     web.add_drain(&fleet).await;
     web.workspace.run("policy site --soak 0");
     web.workspace.write("hold-drain", "");
-    web.push("new", "", 0);
+    web.push("new", " --detach", 0);
     eventually("the machine drains", async || web.reloads().contains("drain")).await;
     web.machines[0].kill();
     web.workspace.run("rollout abort site");
@@ -92,7 +92,7 @@ mod slow {
         assert_eq!(web.count_pages("new"), 1);
         assert!(web.workspace.expect(1, "status site").stdout.contains("waiting for web-"));
 
-        web.workspace.run("rollback site --to 4 --now");
+        web.workspace.run("rollback site --to 4 --now --detach");
         web.wait_for_pages(&["new"; 3]).await;
         fs::remove_file(web.workspace.path("hold")).unwrap();
         web.workspace.run("status site --wait 1m");
@@ -119,7 +119,7 @@ mod slow {
     async fn reverting_stops_if_the_restored_release_is_unhealthy() {
         let mut fleet = Fleet::cluster(0, &[]);
         let web = Web::start_with_short_timers(&fleet, 3, SHORT_TIMEOUT, "--stages 100%,pause --soak 0").await;
-        web.push("schema", "", 0);
+        web.push("schema", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.write("migrated", "");
         web.workspace.run("rollout abort site");
@@ -173,7 +173,7 @@ mod slow {
     async fn trial_of_a_fix_does_not_let_other_machines_revert() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--stages 100%,pause --soak 0").await;
-        web.push("schema", "", 0);
+        web.push("schema", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.write("migrated", "");
 
@@ -188,7 +188,7 @@ mod slow {
         assert_eq!(web.pages(), ["good", "schema"]);
 
         web.workspace.run("policy site --stages 1,pause");
-        web.push("schema fixed", "", 0);
+        web.push("schema fixed", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         linger().await;
         assert_eq!(web.pages(), ["schema fixed", "schema"]);
@@ -270,7 +270,7 @@ mod slow {
     async fn held_machine_keeps_a_candidate_that_fails_or_is_aborted() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.run("machines hold web-1");
         web.workspace.write("sick-web-1", "");

@@ -24,7 +24,7 @@ mod slow {
                 assert_eq!(json[0]["stages"]["state"], state);
             }
         };
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         assert_listed("paused");
         assert!(web.workspace.expect(3, "status --wait 1s").stdout.starts_with("0 of 1 file complete"));
@@ -32,7 +32,7 @@ mod slow {
         assert_listed("aborted");
 
         web.workspace.run("policy site --stages 1");
-        web.push("newer", "", 0);
+        web.push("newer", " --detach", 0);
         web.workspace.run("status --wait 1m");
         assert_eq!(web.pages(), ["newer"; 2]);
     }
@@ -41,7 +41,7 @@ mod slow {
     async fn long_poll_ends_with_a_change_or_at_its_limit() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 1, "1m", "--stages pause --soak 0").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         let path = format!("/files/{}/stages", web.file.id);
         fleet.wait_for(&path, |stages: &StagesOut| stages.healthy == 0 && stages.preparing.is_empty()).await;
@@ -64,7 +64,7 @@ mod slow {
     async fn rollback_is_not_done_while_an_unreachable_machine_runs_the_candidate() {
         let fleet = Fleet::cluster(0, &[]);
         let mut web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.machines[0].kill();
         let outcome = web.workspace.expect(3, "rollback site --wait 2s");
@@ -80,7 +80,7 @@ mod slow {
         let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
         web.push("bad", " --wait 1m", 1);
         web.workspace.run("policy site --stages 1,pause --soak 0");
-        web.push("new", "", 0);
+        web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         let report = web.workspace.expect(1, "status site").stdout;
         assert!(report.contains("  web-2  failed") && !report.contains("web-1"), "{report}");

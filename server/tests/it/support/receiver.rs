@@ -60,11 +60,14 @@ impl Receiver {
         self.log.lock().unwrap().attempts.clone()
     }
 
+    pub(crate) fn messages(&self) -> Vec<Notification> {
+        self.log.lock().unwrap().accepted.clone()
+    }
+
     /// Waits for as many messages as `events` has, asserts that there are no others, and returns the last.
     pub(crate) async fn expect(&self, events: &[NotifyEvent]) -> Notification {
-        let accepted = || self.log.lock().unwrap().accepted.clone();
-        eventually(&format!("the receiver has {events:?}"), async || accepted().len() >= events.len()).await;
-        let mut messages = accepted();
+        eventually(&format!("the receiver has {events:?}"), async || self.messages().len() >= events.len()).await;
+        let mut messages = self.messages();
         assert_eq!(messages.iter().map(|it| it.event).collect::<Vec<_>>(), events, "{messages:#?}");
         messages.pop().unwrap()
     }

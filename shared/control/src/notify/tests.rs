@@ -85,6 +85,7 @@ fn text_is_one_line_that_mentions_and_links_only_the_dashboard() {
     let machines = (0..1000).map(|number| format!("web-{number}")).collect();
     let news = News { event: NotifyEvent::Failed, version: Version(2), machines, reason: Some(reason.to_owned()) };
     let message = news.describe(
+        None,
         vec!["ci/a\n@all".to_owned()],
         Vec::new(),
         Some("ann@d.example".to_owned()),
@@ -110,7 +111,7 @@ fn message(name: &str) -> Notification {
         machines: vec!["web-1.example".to_owned()],
         reason: None,
     };
-    news.describe(vec![name.to_owned()], Vec::new(), None, "URL".to_owned(), String::new())
+    news.describe(None, vec![name.to_owned()], Vec::new(), None, "URL".to_owned(), String::new())
 }
 
 #[test]
@@ -152,7 +153,8 @@ fn message_is_dropped_only_for_a_later_one_and_never_for_lack_of_a_response() {
 fn version_in_the_text_of_a_set_belongs_to_its_first_name() {
     let news = News { event: NotifyEvent::Promoted, version: Version(4), machines: Vec::new(), reason: None };
     let names = vec!["ci/cert".to_owned(), "ci/key".to_owned()];
-    let message = news.describe(names, vec!["web".to_owned()], Some("ann".to_owned()), "URL".to_owned(), String::new());
+    let message =
+        news.describe(None, names, vec!["web".to_owned()], Some("ann".to_owned()), "URL".to_owned(), String::new());
     assert_eq!(message.text, "Service web: ci/cert v4 (with ci/key) by ann was promoted URL");
 }
 

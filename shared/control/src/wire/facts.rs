@@ -3,7 +3,7 @@
 
 #[cfg(test)]
 mod tests;
-pub(super) mod text;
+mod text;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

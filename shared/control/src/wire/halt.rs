@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use shared::format::printable;
 use utoipa::ToSchema;
 
-use crate::wire::operation::OperationId;
+use crate::wire::operation_id::OperationId;
 
 /// A version has failed in one machine's turn, so the others get none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

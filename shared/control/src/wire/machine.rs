@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use crate::wire::condition_code::ConditionCode;
 use crate::wire::deploy_report::Definition;
 use crate::wire::deploy_status::Disk;
-use crate::wire::operation::OperationId;
+use crate::wire::operation_id::OperationId;
 use crate::wire::order::DrainOut;
 use crate::wire::service::ServiceOut;
 use crate::wire::turn::HoldOut;

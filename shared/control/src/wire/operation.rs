@@ -1,19 +1,16 @@
 //! Operations: the recorded requests to change a deployed artifact, a service or a machine, as they are stored and as the REST
-//! API shows them. Names, messages and errors are untrusted text. [`crate::rollout::record`] has the rules.
+//! API shows them. Names, messages and errors are untrusted text. [`crate::wire::record`] has the rules.
 
-mod id;
-mod text;
+pub(super) mod text;
 
 use serde::{Deserialize, Serialize};
 use shared::ids::PeerId;
 use shared::wire::fleet::RolloutCounts;
 use utoipa::ToSchema;
 
-pub use self::id::{InvalidOperationId, OperationId};
-use crate::wire::facts::{Changing, FleetFacts};
 use crate::wire::halt::Halt;
+pub use crate::wire::operation_id::{InvalidOperationId, OperationId};
 use crate::wire::policy::Policy;
-use crate::wire::rollout::StagesOut;
 use crate::wire::verdict::VerdictLevel;
 use crate::wire::wait::{Wait, Waiter};
 
@@ -73,19 +70,6 @@ pub struct Operation {
     /// The machines that block it.
     pub wait: Option<Wait>,
     pub halt: Option<Halt>,
-}
-
-/// Response to `GET /operations/{id}`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct OperationOut {
-    #[serde(flatten)]
-    pub operation: Operation,
-    /// The first 32 machines that are in the middle of its change.
-    pub changing: Vec<Changing>,
-    /// Its rollout, until another one replaces that.
-    pub stages: Option<StagesOut>,
-    /// The present health, releases and operation of its artifact or service.
-    pub facts: Option<FleetFacts>,
 }
 
 /// An artifact in an operation. For a policy, it has only a `name`.
@@ -252,13 +236,5 @@ impl Operation {
             self.policy = None;
         }
         self.set_artifacts(visible);
-    }
-}
-
-impl OperationOut {
-    /// Returns whether it has an outcome and, after an abort, no online machine is still about to revert.
-    pub fn is_settled(&self) -> bool {
-        let is_aborted = self.operation.outcome == OperationOutcome::Aborted;
-        !self.operation.is_open() && self.stages.as_ref().is_none_or(|stages| !is_aborted || stages.settled)
     }
 }

@@ -15,7 +15,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, Method, Response, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Redirect};
-use grapevine_control::rollout::record::Asker;
+use grapevine_control::wire::record::Asker;
 use grapevine_control::wire::releases::{self, Note};
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_sqlite::DbError;

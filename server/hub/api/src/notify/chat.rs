@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn each_service_gets_the_text_where_it_looks_for_it() {
         let news = News { event: NotifyEvent::Test, version: Version(0), machines: Vec::new(), reason: None };
-        let message = news.describe(Vec::new(), Vec::new(), None, "http://host/ui/".to_owned(), String::new());
+        let message = news.describe(None, Vec::new(), Vec::new(), None, "http://host/ui/".to_owned(), String::new());
         let card = "/attachments/0/content/body/0/text";
         for (url, pointer, has_event) in [
             ("https://hooks.slack.com/services/a", "/text", true),

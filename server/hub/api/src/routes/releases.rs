@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
-use grapevine_control::rollout::record::Record;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;

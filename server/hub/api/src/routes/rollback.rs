@@ -8,14 +8,12 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Response};
 use grapevine_base::names::name_key;
 use grapevine_control::rollout::rollback::{self, Candidate, Facts, Goal};
-use grapevine_storage::store::operations::Topic;
-
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollback::{RollbackAction, RollbackMember, RollbackPlan};
-
 use grapevine_storage::store::commit::{Content, Effect, Request, Staging, Target};
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::operations::Topic;
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::Version;
@@ -37,9 +35,10 @@ use crate::{AppState, file_id, publishing};
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlanQuery {
-    /// The ID of the operation to undo, or the number of the version or candidate to leave. Defaults to the latest change,
-    /// unless that is a rollback or a discard.
-    from: Option<String>,
+    /// The version or candidate to leave. Defaults to the latest change, unless that is a rollback or a discard.
+    from: Option<u64>,
+    /// Instead of `from`, the ID of the operation to undo.
+    operation: Option<String>,
     /// The version to return to. Defaults to the previous one.
     to: Option<u64>,
 }
@@ -61,7 +60,7 @@ pub(crate) struct SetQuery {
     responses(
         (status = 200, description = "The plan", body = RollbackPlan),
         (status = 404, description = "The file or the version `to` does not exist, or you do not have access"),
-        (status = 422, description = "A parameter is invalid or unknown, or both are given"),
+        (status = 422, description = "A parameter is invalid or unknown, or several are given"),
     ))]
 pub(crate) async fn plan(
     State(state): State<AppState>,
@@ -69,20 +68,19 @@ pub(crate) async fn plan(
     _required: Caller,
     rights: Rights,
     Path(id): Path<String>,
-    Query(PlanQuery { from, to }): Query<PlanQuery>,
+    Query(PlanQuery { from, operation, to }): Query<PlanQuery>,
 ) -> Result<Json<RollbackPlan>, ApiError> {
     let id = file_id(&id)?;
     let mut target = None;
-    let goal = match (from, to) {
-        (None, None) => Goal::Latest,
-        (Some(from), None) => {
-            from.parse().map(Goal::From).or_else(|_| operations::parse_id(&from).map(Goal::FromOperation))?
-        }
-        (None, Some(to)) => {
+    let goal = match (from, operation, to) {
+        (None, None, None) => Goal::Latest,
+        (Some(from), None, None) => Goal::From(from),
+        (None, Some(id), None) => Goal::FromOperation(operations::parse_id(&id)?),
+        (None, None, Some(to)) => {
             target = Some(state.store.file_in(scope.clone(), id.clone(), Some(Version::try_from(to)?)).await?.0);
             Goal::To(to)
         }
-        (Some(_), Some(_)) => return Err(ApiError::Invalid("give either `from` or `to`".to_owned())),
+        _ => return Err(ApiError::Invalid("give only one of `from`, `operation` and `to`".to_owned())),
     };
 
     publishing::wait_for_machines(&state).await;

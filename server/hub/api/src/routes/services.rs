@@ -8,7 +8,7 @@ use axum::http::{Response, StatusCode};
 use axum::response::IntoResponse as _;
 use axum::{Extension, Json};
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::record::Record;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::service_status::ServiceStatus;
 use grapevine_fleet::{ServiceDetail, ServicePart};
 use grapevine_storage::store::error::StoreError;

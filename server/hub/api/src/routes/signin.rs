@@ -1,6 +1,5 @@
 //! Browser sign-in, which exchanges a token for a session cookie. Browsers cannot set `Authorization` on a WebSocket.
 
-use crate::middleware::audit::Ordered;
 use axum::body::Body;
 use axum::extract::State;
 use axum::extract::rejection::FormRejection;
@@ -17,6 +16,7 @@ use serde::Deserialize;
 use crate::error::ApiError;
 use crate::headers::{cookies, csp};
 use crate::middleware::audit::AuditEntry;
+use crate::middleware::audit::Ordered;
 use crate::middleware::auth::Authenticator;
 
 const PAGE: &str = include_str!("signin.html");

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
-use grapevine_control::rollout::record::{Asker, Record};
 use grapevine_control::wire::facts::Changing;
 use grapevine_control::wire::operation::{
     Operation, OperationId, OperationKind, OperationOutcome, OperationState, Subject,
 };
+use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::rollout::{Rollout, StagesState};
 use grapevine_control::wire::wait::WaitReason;
 use grapevine_storage::store::releases::Release;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use grapevine_base::clock;
 use grapevine_base::names::name_key;
-use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState, TrialOut};
 use grapevine_control::wire::rollout::{Rollout, State, Trial};
 use grapevine_control::wire::service::Presence;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::clock;
 use grapevine_base::names::QualifiedName;
-use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::facts::MachineFacts;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::service::Presence;
 use grapevine_control::wire::service_status::{ServiceMachine, ServiceName, ServiceStatus};
 use grapevine_control::wire::slot::{NameReport, ServiceReport};

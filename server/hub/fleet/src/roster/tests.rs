@@ -362,7 +362,7 @@ fn legacy_machine_keeps_its_service_incomplete_and_confirms_no_hold() {
     connect(&mut server, hello).unwrap_err();
 
     let parts = [ServicePart { name, release: None, is_visible: true }];
-    let status = server.service_status("shop", &parts, ServiceDetail::Machines);
+    let status = server.service_status("shop", &parts, &[], ServiceDetail::Machines);
     assert_eq!(status.verdict.state, VerdictState::Offline);
     assert!(status.machines[0].detail.as_ref().unwrap().ends_with("upgrade it"));
 

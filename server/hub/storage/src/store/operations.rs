@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use grapevine_base::clock;
 use grapevine_base::unicode::nfc;
-use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::operation::{Operation, OperationId, OperationKind, OperationOutcome};
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_sqlite::DbError;
 use shared::ids::{PeerId, UserId};
 
 use crate::sql::{Params, Sql, encoding_error, json_list, params, to_column};
 use crate::store::error::StoreError;
-use crate::store::releases::{self, Release};
-use crate::store::{Store, StoreInner, metadata};
+use crate::store::{Store, StoreInner};
 
 /// Number of operations that are kept for each artifact, service and machine.
 const MAX_PER_SUBJECT: u32 = 1000;
@@ -22,13 +21,6 @@ const MAX_PER_SUBJECT: u32 = 1000;
 /// An artifact, a service or a machine, as operations are filed under it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Topic(String);
-
-/// An operation, with the present state of those of its artifacts that still exist.
-#[derive(Debug)]
-pub struct Case {
-    pub record: Record,
-    pub releases: Vec<Release>,
-}
 
 impl Topic {
     /// `name` is `OWNER/NAME`.
@@ -56,22 +48,6 @@ impl Topic {
 }
 
 impl Store {
-    /// # Errors
-    /// Returns [`StoreError::NotFound`] if there is no such operation. The caller checks access to it.
-    pub async fn operation(&self, id: OperationId) -> Result<Case, StoreError> {
-        self.db.read(move |sql| Ok(case(sql, load(sql, id)?.ok_or(StoreError::NotFound)?)?)).await
-    }
-
-    /// Returns the watched operations, and the database's time.
-    pub async fn watched_operations(&self) -> Result<(Vec<Case>, u64), StoreError> {
-        let read = |sql: &dyn Sql| {
-            let records = select(sql, "SELECT record FROM operations WHERE is_watched = 1 ORDER BY id", &[])?;
-            let cases = records.into_iter().map(|record| case(sql, record)).collect::<Result<_, _>>()?;
-            Ok::<_, DbError>((cases, sql.now_ms()?))
-        };
-        Ok(self.db.read(read).await?)
-    }
-
     /// Returns the latest restart of each service, and the drains and undrains that are watched.
     pub async fn current_orders(&self) -> Result<Vec<Record>, StoreError> {
         let query = "SELECT record FROM operations WHERE id IN (
@@ -233,21 +209,12 @@ fn lock(sql: &dyn Sql) -> Result<(), DbError> {
     sql.lock(format_args!("operations"))
 }
 
-fn select(sql: &dyn Sql, query: &str, params: Params<'_>) -> Result<Vec<Record>, DbError> {
+pub(super) fn select(sql: &dyn Sql, query: &str, params: Params<'_>) -> Result<Vec<Record>, DbError> {
     sql.all(query, params, |row| row.json(0))
 }
 
-fn load(sql: &dyn Sql, id: OperationId) -> Result<Option<Record>, DbError> {
+pub(super) fn load(sql: &dyn Sql, id: OperationId) -> Result<Option<Record>, DbError> {
     Ok(select(sql, "SELECT record FROM operations WHERE id = ?1", params![to_column(id.0)])?.pop())
-}
-
-/// The artifacts are read after the record, so they have its change.
-fn case(sql: &dyn Sql, record: Record) -> Result<Case, DbError> {
-    let mut releases = Vec::new();
-    for file in record.operation.artifacts().filter_map(|it| it.id.parse().ok()) {
-        releases.extend(metadata::latest(sql, &file)?.map(|latest| releases::release(sql, latest)).transpose()?);
-    }
-    Ok(Case { record, releases })
 }
 
 fn save(sql: &dyn Sql, id: OperationId, record: &Record) -> Result<(), DbError> {

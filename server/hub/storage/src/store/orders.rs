@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use grapevine_control::rollout::record::{Asker, Record};
 use grapevine_control::wire::operation::{OperationId, OperationKind, OperationMachine};
 use grapevine_control::wire::order::{StandingOrder, StandingOrders};
+use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::set::{Tie, tie};
 use grapevine_control::wire::turn::{Hold, HoldMark};
 use grapevine_control::wire::urgency::URGENCY_MS;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use grapevine_base::clock;
-use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_control::wire::trial::RolloutId;

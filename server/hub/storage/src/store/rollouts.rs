@@ -1,11 +1,9 @@
 //! Stores staged rollouts. A file has at most one.
 
 use std::collections::BTreeSet;
-
 use std::time::Instant;
 
 use grapevine_control::rollout::gate::{Coordination, Ledger, end_stale_rollouts};
-
 use grapevine_control::wire::rollout::{Pause, Pulse, Rollout, State};
 use grapevine_control::wire::set::Tie;
 use grapevine_sqlite::DbError;

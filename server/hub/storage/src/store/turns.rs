@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use grapevine_control::rollout::gate::Ledger;
-use grapevine_control::rollout::record::{Asker, Record};
 use grapevine_control::wire::operation::{OperationId, OperationKind, OperationMachine};
 use grapevine_control::wire::order::StandingOrders;
 use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
 use grapevine_sqlite::DbError;
 use shared::ids::{FileId, PeerId};

@@ -1,9 +1,8 @@
-//! Finds the content that a rollback has withdrawn from a name. It stays withdrawn until it is published again.
+//! Finds the content that a rollback has withdrawn from a name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use grapevine_control::rollout::record::Record;
-use grapevine_control::wire::operation::{OperationKind, Subject};
+use grapevine_control::rollout::withdrawal::Trail;
 use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_sqlite::DbError;
 use shared::ids::{ContentHash, Version};
@@ -45,16 +44,12 @@ pub(super) fn withdrawn_by(
     } else {
         Vec::new()
     };
-    let published = records.iter().filter(|it| it.operation.stage.is_none());
-    let subjects = || published.clone().filter_map(|it| Some((it, it.operation.artifact(file)?)));
+    let operations: Vec<_> = records.into_iter().map(|it| it.operation).collect();
+    let trail = Trail { operations: &operations, file, hash: &hash };
 
     let select = "SELECT max(version) FROM versions WHERE content = ?1 AND file || '' = ?2";
     let retained = sql.scalar::<Option<i64>>(select, params![hash, file])?.map(i64::cast_unsigned);
-    let last_with = |(_, it): (_, &Subject)| if it.content_hash == hash { Some(it.version) } else { None };
-    let last_before =
-        |(_, it): (_, &Subject)| it.replaced_hash.as_ref().filter(|it| **it == hash).map(|_| it.version - 1);
-    let remembered = subjects().filter_map(|it| last_with(it).or(last_before(it))).max();
-    let Some(last) = retained.max(remembered) else { return Ok(None) };
+    let Some(last) = trail.last_version(retained) else { return Ok(None) };
 
     let select = "SELECT version, note FROM version_notes WHERE file = ?1 AND version > ?2 ORDER BY version LIMIT 1";
     let read = |row: &dyn Row| Ok((row.unsigned(0)?, row.json(1)?));
@@ -64,9 +59,5 @@ pub(super) fn withdrawn_by(
         return Ok(None);
     };
 
-    // A retry is a later operation with the same version.
-    let is_attempt =
-        |(record, it): &(&Record, &Subject)| record.operation.kind == OperationKind::Rollback && it.version == rollback;
-    let has_failed = subjects().find(is_attempt).is_some_and(|(record, _)| record.operation.needs_retry());
-    Ok((!has_failed).then_some(Version(rollback)))
+    Ok(trail.stands(rollback).then_some(Version(rollback)))
 }

@@ -1,6 +1,7 @@
 //! The part of the conformance suite that covers what every commit must respect: policies, readers, notes and keys.
 
 use grapevine_control::wire::policy::Policy;
+use grapevine_control::wire::record::Asker;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_storage::store::Store;
@@ -32,7 +33,7 @@ pub(crate) async fn upload(store: &Store, request: Request, name: &str, bytes: &
 }
 
 pub(crate) async fn set_policy(store: &Store, file: &FileRecord) {
-    store.set_policy(file.id.clone(), user("alice"), Some(Policy::default())).await.unwrap();
+    store.set_policy(file.id.clone(), user("alice"), Some(Policy::default()), Asker::default()).await.unwrap();
 }
 
 pub(crate) async fn state(store: &Store, file: &FileRecord) -> State {
@@ -77,7 +78,7 @@ pub(crate) async fn retry_needs_its_candidate_and_a_policy(backend: &impl Backen
     assert!(is_refused(retry().await), "the candidate is another one");
     upload(&store, by_name("a"), "a", b"bad").await.unwrap();
     store.coordinate(base.id.clone(), |stored, _now| stored.rollout.as_mut().unwrap().abort("why")).await.unwrap();
-    store.set_policy(base.id.clone(), user("alice"), None).await.unwrap();
+    store.set_policy(base.id.clone(), user("alice"), None, Asker::default()).await.unwrap();
     assert!(is_refused(retry().await), "there is no policy");
     set_policy(&store, &base).await;
     assert_eq!(rollout(retry().await.unwrap()).state, State::Running);

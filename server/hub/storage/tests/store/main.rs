@@ -4,6 +4,7 @@
 mod backend;
 mod commits;
 mod names;
+mod operations;
 mod sets;
 mod shared_backend;
 
@@ -57,6 +58,10 @@ async fn check_contract<P: Backend>() {
     sets::set_is_published_whole_or_not_at_all(&P::new()).await;
     sets::members_share_one_rollout(&P::new()).await;
     sets::change_of_state_is_stored_with_one_message(&P::new()).await;
+    operations::commit_to_a_deployed_name_is_one_operation_with_one_outcome(&P::new()).await;
+    operations::withdrawn_content_is_refused_also_after_it_is_pruned(&P::new()).await;
+    operations::deployed_name_keeps_its_kind_its_content_and_its_file(&P::new()).await;
+    operations::each_subject_keeps_its_newest_thousand(&P::new()).await;
     commits::name_with_a_policy_keeps_its_file(&P::new()).await;
     commits::key_replays_every_outcome(&P::new()).await;
     commits::check_agrees_with_the_commit(&P::new()).await;

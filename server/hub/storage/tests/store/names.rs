@@ -8,7 +8,7 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_status;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::commit::{Content, Effect, Outcome};
-use grapevine_storage::store::deployments::DeploymentChanges;
+use grapevine_storage::store::deployments::{DeploymentChanges, VersionResults};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::Precondition;
@@ -41,7 +41,7 @@ pub(crate) async fn concurrent_publications_share_one_file(backend: &impl Backen
 pub(crate) async fn outcome_is_not_replaced_by_one_with_fewer_machines(backend: &impl Backend) {
     let store = backend.open().await;
     let FileRecord { id, version, .. } = publish(&store, "site", b"one").await.file;
-    let outcome = |[live, failed, offline]: [u32; 3]| deploy_status::Outcome { live, failed, offline };
+    let outcome = |[live, failed, offline]: [u32; 3]| deploy_status::Outcome { live, unhealthy: 0, failed, offline };
     for (reported, stored) in [
         ([1, 0, 0], [1, 0, 0]),
         ([1, 0, 1], [1, 0, 1]),
@@ -50,10 +50,12 @@ pub(crate) async fn outcome_is_not_replaced_by_one_with_fewer_machines(backend: 
         ([1, 1, 0], [1, 1, 0]),
         ([2, 0, 0], [2, 0, 0]),
     ] {
-        let outcomes = [((id.clone(), version), (outcome(reported), Vec::new()))].into();
+        let outcomes =
+            [((id.clone(), version), VersionResults { outcome: outcome(reported), ..VersionResults::default() })]
+                .into();
         store.record_deployments(DeploymentChanges { outcomes, ..DeploymentChanges::default() }).await.unwrap();
         let results = store.version_results(id.clone(), version..=version).await.unwrap();
-        assert_eq!(results[&version].outcome, Some(outcome(stored)), "after {reported:?}");
+        assert_eq!(results[&version].outcome, outcome(stored), "after {reported:?}");
     }
 }
 

@@ -5,13 +5,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use grapevine_control::notify::News;
 use grapevine_control::wire::notification::{Notification, NotifyEvent};
+use grapevine_control::wire::operation::Operation;
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_storage::store::Store;
+use grapevine_storage::store::announcements::Announcer;
 use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Request, Staging};
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::readers::Readers;
-use grapevine_storage::store::rollouts::RolloutAnnouncer;
 
 use crate::backend::Backend;
 use crate::commits::{by_name, keyed, set_policy, state, upload};
@@ -102,18 +103,22 @@ pub(crate) async fn members_share_one_rollout(backend: &impl Backend) {
     assert_eq!(store.notes(cert.id.clone(), second..=second).await.unwrap()[&2].note.subject(), "(with alice/key v2)");
 }
 
-/// Announces promotions to two receivers, and never writes to the store itself.
+/// Announces promotions and operations to two receivers, and never writes to the store itself.
 #[derive(Default)]
-struct Promotions {
+pub(crate) struct TwoReceivers {
     commits: AtomicUsize,
 }
 
-impl RolloutAnnouncer for Promotions {
-    fn message(&self, rollout: &Rollout, note: Note) -> Option<Notification> {
+impl Announcer for TwoReceivers {
+    fn of_rollout(&self, rollout: &Rollout, note: Note) -> Option<Notification> {
         let State::Promoted(version) = rollout.state else { return None };
         let news = News { event: NotifyEvent::Promoted, version, machines: Vec::new(), reason: None };
         let names = vec![rollout.candidate.update.name.clone()];
-        Some(news.describe(names, Vec::new(), note.publisher, String::new(), String::new()))
+        Some(news.describe(None, names, Vec::new(), note.publisher, String::new(), String::new()))
+    }
+
+    fn of_operation(&self, operation: &Operation) -> Notification {
+        News::from(operation).describe(Some(operation), Vec::new(), Vec::new(), None, String::new(), String::new())
     }
 
     fn receiver_count(&self) -> usize {
@@ -127,11 +132,12 @@ impl RolloutAnnouncer for Promotions {
 
 pub(crate) async fn change_of_state_is_stored_with_one_message(backend: &impl Backend) {
     let store = backend.open().await;
-    let announcer = Arc::new(Promotions::default());
-    store.announce_rollouts_with(&announcer);
+    let announcer = Arc::new(TwoReceivers::default());
+    store.announce_with(&announcer);
     let files = pair(&store).await;
     park(&store, &files, "new").await;
     commit(&store, "new", Staging::Obey).await.unwrap();
+    announcer.commits.store(0, Ordering::Relaxed);
 
     // The second step changes nothing.
     for _ in 0..2 {

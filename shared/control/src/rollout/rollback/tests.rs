@@ -1,12 +1,12 @@
 //! The plan of a rollback in each situation.
 
+use OperationOutcome::{Failed, Open, Succeeded};
+use RollbackAction::{Ambiguous, Choose, Discard, Join, NoEarlierVersion, NoGoodVersion, NotCurrent, Past, Publish};
 use serde_json::json;
 
 use super::*;
 use crate::rollout::last_good::{Circumstances, judge};
 use crate::wire::operation::{OperationOutcome, Subject};
-use OperationOutcome::{Failed, Open, Succeeded};
-use RollbackAction::{Ambiguous, Choose, Discard, Join, NoEarlierVersion, NoGoodVersion, NotCurrent, Past, Publish};
 
 /// The content of every candidate.
 const CANDIDATE: &str = "z";

@@ -1,6 +1,7 @@
 //! Tests of the summaries and their words.
 
 use super::*;
+use crate::wire::operation::{OperationKind, OperationState, Subject};
 use crate::wire::wait::WaitReason;
 
 fn machine(health: HealthState, version: u64) -> MachineFacts {
@@ -81,9 +82,10 @@ fn activity_says_for_whom_it_waits_and_why_it_does_not_start() {
 
 #[test]
 fn operation_says_where_it_is_or_how_it_ended() {
-    let subject = Subject { id: String::new(), name: "ci/shop".to_owned(), version: 4, restored: None };
+    let subject = Subject { name: "ci/shop".to_owned(), version: 4, ..Subject::default() };
     let rollout = Operation {
-        kind: OperationKind::Rollout,
+        kind: OperationKind::Push,
+        staged: true,
         subject: Some(subject),
         stage: Some((2, 3)),
         done: 1,

@@ -7,19 +7,12 @@ use shared::format::{counted, listed, printable};
 use crate::wire::deploy_report::waiting_for;
 use crate::wire::facts::{ActivityOut, ActivityState, FleetFacts, HealthState, MachineFacts, Purpose, RunCount};
 use crate::wire::machine::RunningOut;
+use crate::wire::operation::text::{first_line, joined};
 use crate::wire::vitals::Step;
 use crate::wire::wait::{WAITING, Wait, WaitReason};
 
 /// A message beside a release is cut after this many characters, which fit the hash of a Git commit.
 const MAX_MESSAGE_CHARS: usize = 50;
-
-pub(in crate::wire) fn joined(parts: impl IntoIterator<Item = Option<String>>, separator: &str) -> String {
-    printable(&parts.into_iter().flatten().collect::<Vec<_>>().join(separator))
-}
-
-pub(in crate::wire) fn first_line(text: &str) -> &str {
-    text.lines().next().unwrap_or_default()
-}
 
 /// Adds the start of a release's message to its `label`, as in `v3 "fix the cart"`.
 pub fn with_message(label: String, message: Option<&str>) -> String {

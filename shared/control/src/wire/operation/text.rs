@@ -2,7 +2,6 @@
 
 use shared::format::{listed, printable};
 
-use crate::wire::facts::text::{first_line, joined};
 use crate::wire::operation::{Operation, OperationKind, OperationOutcome, OperationState};
 
 impl OperationKind {
@@ -131,4 +130,12 @@ impl Operation {
 
 fn group(words: &str, names: &[String]) -> Option<String> {
     (!names.is_empty()).then(|| format!("{words} {}", listed(names)))
+}
+
+pub(in crate::wire) fn joined(parts: impl IntoIterator<Item = Option<String>>, separator: &str) -> String {
+    printable(&parts.into_iter().flatten().collect::<Vec<_>>().join(separator))
+}
+
+pub(in crate::wire) fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
 }

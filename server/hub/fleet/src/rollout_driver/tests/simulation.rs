@@ -1,4 +1,4 @@
-//! A simulation of a service behind a load balancer, with the real sequence, roster, driver and gate.
+//! A simulation of a service behind a load balancer, with the real sequence, roster, driver, gate and referee.
 //!
 //! It runs a `script` of operations and faults, and checks the promises after every tick. A scenario has a fixed script, and a
 //! seed a random one. `GRAPEVINE_SEEDS=FIRST..END` chooses the seeds, and `GRAPEVINE_TRACE=1` prints every step.
@@ -12,12 +12,15 @@ mod faults;
 mod generator;
 mod handle;
 mod host;
+mod journal;
 mod limit;
 mod machine;
 mod name;
 mod orders;
+mod outcomes;
 mod peer;
 mod remedies;
+mod rollbacks;
 mod runner;
 mod scenarios;
 mod script;
@@ -29,6 +32,8 @@ mod worker;
 mod world;
 
 mod slow {
+    use std::collections::BTreeMap;
+
     use super::shrink::run_seed;
 
     /// Shrinking a script takes about a hundred runs.
@@ -43,6 +48,8 @@ mod slow {
         let mut promotions = 0;
         let mut aborts = 0;
         let mut ticks_at_limit = 0;
+        let mut outcomes = BTreeMap::<_, usize>::new();
+        let mut refusals = 0;
         let mut failed = Vec::new();
         for seed in seeds.clone() {
             match run_seed(seed) {
@@ -50,6 +57,10 @@ mod slow {
                     promotions += runner.promoted.len();
                     aborts += runner.aborted.len();
                     ticks_at_limit += runner.ticks_at_limit;
+                    refusals += runner.withdrawals.refusals;
+                    for record in &runner.world.database.journal.records {
+                        *outcomes.entry(record.operation.outcome.word()).or_default() += 1;
+                    }
                 }
                 Err((script, failure)) => {
                     eprintln!("seed {seed} {:.300}\n{script}", failure.message);
@@ -64,6 +75,14 @@ mod slow {
 
         let count = seeds.count();
         println!("{count} seeds: {promotions} promotions and {aborts} aborts, and {ticks_at_limit} ticks at the limit");
+        println!("operations: {outcomes:?}; {refusals} pushes of withdrawn content were refused");
+        for outcome in ["succeeded", "failed", "aborted", "superseded"] {
+            assert!(
+                count < 30 || outcomes.get(outcome) > Some(&(count / 4)),
+                "operations that have {outcome} need coverage"
+            );
+        }
+        assert!(count < 30 || refusals > count / 20, "withdrawn content needs coverage");
         assert!(count < 30 || promotions.min(aborts) > count, "both endings need coverage");
         assert!(count < 30 || ticks_at_limit > 10 * count as u64, "the limit needs coverage");
     }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use grapevine_control::rollout::record::Record;
 use grapevine_control::wire::facts::{ActivityState, Changing};
 use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::operation::{Operation, OperationState};
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::wait::Wait;
 use shared::format::natural;
 use shared::ids::PeerId;

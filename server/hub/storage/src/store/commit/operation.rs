@@ -1,8 +1,8 @@
 //! Records a commit to deployed names as one operation.
 
 use grapevine_base::unicode::nfc;
-use grapevine_control::rollout::record::{Asker, Record};
 use grapevine_control::wire::operation::{OperationId, OperationKind, Subject};
+use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::releases::Origin;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_sqlite::DbError;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use grapevine_control::rollout::gate::{Coordination, Ledger, end_stale_rollouts};
 use grapevine_control::wire::order::StandingOrders;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::rollout::{Pulse, Rollout, State};
 use grapevine_control::wire::set::{Tie, tie};
 use grapevine_control::wire::turn::{Hold, HoldMark, PolicyRecord, Turns};
@@ -31,6 +32,15 @@ pub(crate) struct Database {
     pub(crate) restored: Turns,
     pub(crate) pulse: Pulse,
     pub(crate) orders: StandingOrders,
+    pub(crate) journal: Journal,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Journal {
+    /// Oldest first.
+    pub(crate) records: Vec<Record>,
+    /// The version that each rollback has restored, by its name and its own version.
+    pub(crate) restored: BTreeMap<(usize, Version), u64>,
 }
 
 /// Has a host's roster and the database during a step, and placeholders otherwise.
@@ -49,6 +59,7 @@ impl Database {
             restored: Turns::default(),
             pulse: Pulse::default(),
             orders: StandingOrders::default(),
+            journal: Journal::default(),
         }
     }
 
@@ -61,6 +72,7 @@ impl Database {
         let mark = &mut self.orders.drains.entry(machine).or_default().mark;
         if mark.is_held != is_held {
             *mark = HoldMark { at_ms: self.now_ms.max(mark.at_ms + 1), is_held };
+            self.record_drain(machine);
         }
     }
 
@@ -77,6 +89,7 @@ impl Database {
         for name in &mut self.names {
             name.rollout = ledger.remove(&name.file).and_then(|it| it.rollout).or(name.rollout.take());
         }
+        self.follow_rollouts();
     }
 
     fn ledger(&self, has_rollout: impl Fn(&Rollout) -> bool) -> Ledger {
@@ -180,6 +193,7 @@ impl Backend for Rc<Lender> {
             name.promote();
             rollout.clone_from(&name.rollout);
         }
+        database.follow_rollouts();
         Ok((ledger, result))
     }
 }

@@ -1,6 +1,7 @@
 //! Compares the three facts about the service with the simulated machines.
 
-use grapevine_control::wire::facts::{ActivityState, FleetFacts, HealthState, MachineFacts, OperationState};
+use grapevine_control::wire::facts::{ActivityState, FleetFacts, HealthState, MachineFacts};
+use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::service_status::ServiceStatus;
 
 use super::definition::{CODE, NAMES, SETTINGS};
@@ -17,10 +18,12 @@ pub(crate) fn check_sum(facts: &FleetFacts, machines: usize) {
     for counts in facts.runs_by_name() {
         assert!(counts.iter().map(|it| it.machines).sum::<u32>() <= facts.total(), "too many releases: {facts:#?}");
     }
-    assert!(
-        facts.operation.iter().all(|it| it.done <= it.total && it.total + facts.held <= facts.total()),
-        "{facts:#?}"
-    );
+    if let Some(operation) = &facts.operation {
+        // An outcome counts the machines of its time, and a release also those that have yet to report their service.
+        let is_of_these = operation.is_open() && !operation.kind.is_release();
+        assert!(operation.done <= operation.total, "{facts:#?}");
+        assert!(!is_of_these || operation.total + facts.held <= facts.total(), "{facts:#?}");
+    }
 }
 
 /// Returns the machines whose reports have all arrived.
@@ -80,6 +83,6 @@ pub(crate) fn compare_at_rest(world: &World, service: &ServiceStatus) {
     }
 
     let is_idle = service.machines.iter().all(|it| it.facts.activity.state == ActivityState::None);
-    let is_over = service.facts.operation.iter().all(|it| it.state >= OperationState::Aborted);
+    let is_over = service.facts.operation.iter().all(|it| !it.is_open() || it.state >= OperationState::Aborted);
     assert!(!is_idle || is_over, "idle, but the operation continues: {:#?}", service.facts);
 }

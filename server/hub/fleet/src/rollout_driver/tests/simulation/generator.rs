@@ -51,13 +51,14 @@ impl Generator {
 
     /// Applies each operation at once, because the next one depends on what has happened.
     pub(crate) fn drive(&mut self, runner: &mut Runner) {
-        let optional: [Kind; 10] = [
+        let optional: [Kind; 11] = [
             Self::push_set,
             Self::steer,
             Self::edit,
             Self::move_name,
             Self::hold,
             Self::drain,
+            Self::roll_back,
             Self::break_peer,
             Self::break_network,
             Self::break_service,
@@ -96,6 +97,7 @@ impl Generator {
             Push(part, _, how) => PushOld(part, 0, self.pick([how, Now])),
             PushOld(part, _, how) | Retry(part, how) => Retry(part, self.pick([how, Now])),
             Abort(part, how) => Abort(part, self.pick([how, Now])),
+            RollBack(part, how) => self.pick([RollBack(part, how), RollBack(part, Now), Rerun(part, 0)]),
             Restart | HurryRestart => self.pick([op, HurryRestart]),
             Hold(_) | Unhold | Drain(_) | Undrain | Resume | Pause(_) => op,
             _ => return None,
@@ -153,6 +155,12 @@ impl Generator {
             12 => Abort(self.part(), self.how()),
             _ => Resume,
         }
+    }
+
+    fn roll_back(&mut self) -> Op {
+        let part = self.pick([Code, Code, Code, Settings]);
+        let age = self.pick([0, 0, 1]);
+        self.pick([Push(part, Good, Direct), RollBack(part, Direct), RollBack(part, Now), Rerun(part, age)])
     }
 
     fn push_bad_candidate(&mut self) -> Op {

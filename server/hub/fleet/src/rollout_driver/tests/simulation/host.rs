@@ -1,4 +1,4 @@
-//! A simulated server host: the real roster and the real driver, with the status connections around them.
+//! A simulated server host: the real roster, driver and referee, with the status connections around them.
 
 use std::net::Ipv4Addr;
 use std::pin::pin;
@@ -25,6 +25,7 @@ use super::name::Name;
 use super::peer::{Peer, Status};
 use crate::file_states::FileStates;
 use crate::machine::Machine;
+use crate::referee::Referee;
 use crate::rollout_driver::Driver;
 use crate::roster::Roster;
 use crate::roster::reports::Ticket;
@@ -43,6 +44,7 @@ pub(crate) struct Host {
     pub(crate) is_woken: bool,
     lender: Rc<Lender>,
     driver: Driver<Rc<Lender>>,
+    referee: Referee,
 }
 
 /// Two zones, and some machines without one.
@@ -56,6 +58,7 @@ impl Host {
         let lender = Rc::new(Lender { roster, database: Database::new().into() });
         Self {
             driver: Driver::new(Rc::clone(&lender)),
+            referee: Referee::default(),
             lender,
             roster: Roster::new(Hub::new(1, true), SERVER, Loaded::default()),
             down_until_ms: 0,
@@ -79,6 +82,7 @@ impl Host {
         let loaded = Loaded { index: self.roster.take_index(), machines, forgotten };
         self.roster = Roster::new(Hub::new(1, true), SERVER, loaded);
         self.driver = Driver::new(Rc::clone(&self.lender));
+        self.referee = Referee::default();
         self.has_stopped = false;
         self.has_news = true;
     }
@@ -145,6 +149,15 @@ impl Host {
         lend(&self.lender);
         self.has_news |= self.roster.has_changed_files();
         assert!(matches!(stepped, Poll::Ready(Ok(_))));
+    }
+
+    /// Stores what the referee finds, as the store does.
+    pub(crate) fn review(&mut self, database: &mut Database) {
+        let watched = database.journal.records.iter().filter(|it| it.is_watched);
+        let cases = watched.map(|it| database.case(it)).collect();
+        for found in self.referee.review(&mut self.roster, cases, database.now_ms) {
+            database.journal.records.iter_mut().find(|it| it.operation.id == found.operation.id).unwrap().merge(found);
+        }
     }
 }
 

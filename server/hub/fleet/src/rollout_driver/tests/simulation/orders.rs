@@ -1,6 +1,7 @@
 //! The operator's commands.
 
-use grapevine_control::wire::rollout::{Rollout, State};
+use grapevine_control::wire::operation::OperationKind;
+use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::set::Tie;
 use grapevine_control::wire::trial::Candidate;
 use grapevine_control::wire::urgency::URGENCY_MS;
@@ -8,6 +9,7 @@ use shared::ids::ContentHash;
 
 use super::account::AFTERMATH_MS;
 use super::definition::{CODE, FLEET, KEYS, SETTINGS};
+use super::journal::request;
 use super::machine::IS_TRACED;
 use super::peer::{EVERY_LABEL, Peer, label_without};
 use super::script::{Flaw, Hosts, How, Op};
@@ -48,7 +50,10 @@ impl World {
             Op::SetPolicy(part, rules) => self.database.names[part as usize].policy = Some(rules.policy()),
             Op::ClearPolicy(part) => self.database.names[part as usize].policy = None,
             Op::Exclude(machine) => self.set_readers(&label_without(machine)),
-            Op::Restart => _ = self.database.orders.restarts.insert("shop".to_owned(), self.now_ms),
+            Op::Restart => {
+                self.database.orders.restarts.insert("shop".to_owned(), self.now_ms);
+                self.database.record_restart(self.now_ms);
+            }
             Op::HurryRestart => {
                 let counter = self.database.orders.restarts.get("shop").copied().unwrap_or(0);
                 self.database.orders.urgent_restarts.insert("shop".to_owned(), (counter, self.now_ms + URGENCY_MS));
@@ -62,6 +67,7 @@ impl World {
             Op::Backup => {
                 self.database.names.iter_mut().for_each(|name| name.backup.clone_from(&name.rollout));
                 self.saved_pulse = self.database.pulse.clone();
+                self.saved_journal = self.database.journal.clone();
             }
             Op::Restore => self.restore(),
             _ if self.definition.edit(op) => self.push_definition(),
@@ -88,6 +94,7 @@ impl World {
         let readers = code.readers.insert(label.parse().unwrap());
         self.peers.iter_mut().for_each(|peer| peer.is_reader = peer.labels.has_all(readers));
         code.publish(code.next(code.latest().content.unwrap()));
+        self.database.record_release(&[CODE], request(OperationKind::Push, How::Direct));
     }
 
     fn write_off(&mut self, machine: u8, down_ms: u64, forgets: bool) {
@@ -142,6 +149,10 @@ impl World {
 
     /// Stages or publishes `content`. A promotion from another name is a push too.
     pub(crate) fn push(&mut self, index: usize, content: ContentHash, how: How) {
+        self.publish(index, content, how, OperationKind::Push);
+    }
+
+    pub(crate) fn publish(&mut self, index: usize, content: ContentHash, how: How, kind: OperationKind) {
         if *IS_TRACED {
             println!("{} operator: pushes {index} {content:?}, {how:?}", self.now_ms);
         }
@@ -159,15 +170,16 @@ impl World {
         let name = &mut self.database.names[index];
         name.pushed.push(content);
         let next = name.next(content);
-        let Some(latest) = name.latest.clone() else { return name.publish(next) };
         let host = &mut self.hosts[0];
-        if latest.content == Some(content) {
-            if let Some(rollout) = name.rollout.as_mut().filter(|it| it.is_open() || it.is_undone()) {
-                rollout.state = State::Withdrawn;
-            }
+        if name.latest.as_ref().is_some_and(|it| it.content == Some(content)) {
             host.roster.request_retry(&name.record());
             host.has_news = true;
-        } else if how == How::Staged
+            host.roster.begun.insert(self.database.record_repetition(index, kind, how));
+            return;
+        }
+
+        if how == How::Staged
+            && let Some(latest) = &name.latest
             && !host.roster.is_unstarted(KEYS[index])
             && let Some(policy) = name.policy.clone().or(host.roster.declared(KEYS[index]).policy)
         {
@@ -176,6 +188,7 @@ impl World {
         } else {
             name.publish(next);
         }
+        self.database.record_release(&[index], request(kind, how));
     }
 
     fn note_push(&self, index: usize) {
@@ -209,13 +222,14 @@ impl World {
         if is_now && aborted.is_some() {
             self.set_urgent(index, true, aborted);
         }
+        self.database.follow_rollouts();
     }
 
     pub(crate) fn discard_candidates(&mut self) {
-        for rollout in
-            self.database.names.iter_mut().filter_map(|it| it.rollout.as_mut()).filter(|it| it.keeps_candidate())
-        {
-            rollout.state = State::Withdrawn;
+        for index in 0..KEYS.len() {
+            if self.database.names[index].rollout.as_ref().is_some_and(Rollout::keeps_candidate) {
+                self.database.record_repetition(index, OperationKind::Rollback, How::Direct);
+            }
         }
     }
 
@@ -233,13 +247,14 @@ impl World {
         }
     }
 
-    /// Versions return from the peers, but the rollouts are those of the backup.
+    /// Versions return from the peers, but the rollouts and operations are those of the backup.
     fn restore(&mut self) {
         for name in &mut self.database.names {
             name.rollout.clone_from(&name.backup);
             name.turns.slots.clear();
         }
         self.database.pulse = self.saved_pulse.clone();
+        self.database.journal = self.saved_journal.clone();
         self.database.restored.slots = self.hosts.iter().flat_map(|host| host.roster.presumed_slots()).collect();
         self.stop_hosts(Hosts::Both, self.now_ms + 8000);
     }
@@ -284,5 +299,6 @@ impl World {
                     Some(Rollout { set: set.clone(), ..Rollout::new(candidate, policy.clone(), self.now_ms) });
             }
         }
+        self.database.record_release(&[CODE, SETTINGS], request(OperationKind::Push, how));
     }
 }

@@ -1,20 +1,22 @@
 //! Applies a script to the simulated world, and checks the promises after every tick.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::time::Duration;
 
 use grapevine_control::wire::rollout::{Rollout, State, TrialState};
 use grapevine_control::wire::service_status::ServiceStatus;
+use shared::ids::ContentHash;
 use tokio::runtime::{Builder, Runtime};
 
 use super::definition::{CODE, FLEET, SETTINGS};
 use super::limit;
 use super::machine::IS_TRACED;
+use super::outcomes::Outcomes;
 use super::peer::Peer;
 use super::script::{Event, Flaw, Op, Setup};
 use super::timing::TICK_MS;
-use super::views::{CANDIDATE_PASS_MS, Views};
+use super::views::{self, CANDIDATE_PASS_MS, Views};
 use super::world::World;
 
 /// How long a script waits for an event, or for the first deployment.
@@ -23,6 +25,8 @@ const PATIENCE_MS: u64 = 300_000;
 pub(crate) struct Runner {
     pub(crate) world: World,
     pub(crate) views: Views,
+    outcomes: Outcomes,
+    pub(crate) withdrawals: Withdrawals,
     /// The operations that have begun.
     pub(crate) history: Vec<Op>,
     pub(crate) promoted: BTreeSet<u64>,
@@ -31,6 +35,14 @@ pub(crate) struct Runner {
     pub(crate) ticks_at_limit: u64,
     /// Its paused clock is the roster's.
     runtime: Runtime,
+}
+
+/// What the operator believes.
+#[derive(Default)]
+pub(crate) struct Withdrawals {
+    /// The version of the rollback that has replaced each content of a name.
+    pub(crate) contents: BTreeMap<(usize, ContentHash), u64>,
+    pub(crate) refusals: usize,
 }
 
 /// Runs a scenario, which begins with a good first push of the code and the settings.
@@ -46,6 +58,8 @@ impl Runner {
         let mut runner = Self {
             world: runtime.block_on(async { World::new(setup) }),
             views: Views::default(),
+            outcomes: Outcomes::default(),
+            withdrawals: Withdrawals::default(),
             history: Vec::new(),
             promoted: BTreeSet::new(),
             aborted: BTreeSet::new(),
@@ -86,6 +100,13 @@ impl Runner {
                 let first = previous.and_then(position).filter(|it| *it < last).map_or(0, |it| it + 1);
                 [Self::end_faults, Self::repair, Self::verify][first..=last].iter().for_each(|stage| stage(self));
             }
+            Op::RollBack(part, how) => self.roll_back(part as usize, how),
+            Op::Rerun(part, age) => self.run_job_again(part as usize, age),
+            Op::Restore => {
+                let _clock = self.runtime.enter();
+                self.world.apply(op);
+                self.outcomes.rewind(&self.world);
+            }
             op => self.change(|world| world.apply(op)),
         }
     }
@@ -115,12 +136,15 @@ impl Runner {
     /// Gives the world the paused clock.
     pub(crate) fn change<T>(&mut self, change: impl FnOnce(&mut World) -> T) -> T {
         let _clock = self.runtime.enter();
-        change(&mut self.world)
+        let result = change(&mut self.world);
+        self.aborted.extend(aborted(&self.world));
+        self.outcomes.check(&self.world, &self.aborted);
+        result
     }
 
     pub(crate) fn service_status(&mut self) -> ServiceStatus {
         let _clock = self.runtime.enter();
-        self.views.service(&mut self.world)
+        views::service(&mut self.world)
     }
 
     pub(crate) fn tick(&mut self) {
@@ -134,13 +158,18 @@ impl Runner {
         for (index, rollout) in (0..FLEET).filter_map(|it| Some((it, world.database.names[it].rollout.as_ref()?))) {
             let id = rollout.candidate.rollout;
             check_stage(world, index, rollout);
-            match rollout.state {
-                State::Aborted(_) => _ = self.aborted.insert(id),
-                State::Promoted(_) if self.promoted.insert(id) => check_promotion(world, index, rollout),
-                _ => {}
+            if matches!(rollout.state, State::Promoted(_)) && self.promoted.insert(id) {
+                check_promotion(world, index, rollout);
             }
         }
+        self.aborted.extend(aborted(world));
+        self.outcomes.check(world, &self.aborted);
     }
+}
+
+fn aborted(world: &World) -> impl Iterator<Item = u64> {
+    let rollouts = world.database.names.iter().flat_map(|it| &it.rollout);
+    rollouts.filter(|it| matches!(it.state, State::Aborted(_))).map(|it| it.candidate.rollout)
 }
 
 fn check_stage(world: &World, index: usize, rollout: &Rollout) {

@@ -8,6 +8,7 @@ mod facts;
 mod first_starts;
 mod judge;
 mod moves;
+mod operations;
 mod recovery;
 mod routine;
 mod services;

@@ -72,8 +72,12 @@ pub(crate) enum Op {
 
     // The operator's commands.
     Push(Part, Flaw, How),
-    /// Pushes the content of this many pushes before the last.
+    /// Pushes the content of this many pushes before the last, with `--again`.
     PushOld(Part, usize, How),
+    /// The same without any flag, as a CI job that runs again.
+    Rerun(Part, usize),
+    /// A plain `rollback`.
+    RollBack(Part, How),
     /// Pushes the latest version again.
     Retry(Part, How),
     /// Pushes code and settings together. Does nothing unless the server knows a policy for them.

@@ -10,6 +10,7 @@ use shared::ids::ContentHash;
 use super::definition::{KEY, SETTINGS};
 use super::facts;
 use super::machine::{Faults, Machine};
+use super::outcomes;
 use super::peer::Peer;
 use super::remedies::Operator;
 use super::runner::Runner;
@@ -98,6 +99,7 @@ impl Runner {
         }
         let service = self.service_status();
         facts::compare_at_rest(&self.world, &service);
+        outcomes::check_at_rest(&self.world);
     }
 
     /// A machine may stay blocked by a failed change. The remedy for that is a fix, which [`Self::repair`] pushes.
@@ -185,7 +187,7 @@ impl Runner {
             }
             let expected: Vec<_> = before.iter().map(|count| count + 2).collect();
             assert_eq!(reloads(&self.world), expected, "one restart for each order");
-            assert_eq!(Terms::default().verdict_of_service(&self.service_status()), Ok(()));
+            assert_eq!(Terms::default().verdict_of_health(&self.service_status().verdict), Ok(()));
         }
     }
 }

@@ -9,12 +9,10 @@ use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::deploy_status::Outcome;
 use grapevine_control::wire::order::DrainState;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseState};
-use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::rollout::{Rollout, State};
 use grapevine_control::wire::service_status::ServiceStatus;
 use grapevine_control::wire::verdict::{VerdictLevel, VerdictState};
 use grapevine_storage::store::deployments::DeploymentChanges;
-use grapevine_storage::store::releases::Release;
 use shared::ids::{PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
@@ -23,6 +21,7 @@ use super::definition::{CODE, FLEET, NAMES, SETTINGS};
 use super::facts::{self, LIVE_PASS_MS};
 use super::machine::OVERDUE_MS;
 use super::name::Name;
+use super::outcomes;
 use super::peer::Peer;
 use super::world::World;
 use crate::{Listed, ServiceDetail, ServicePart};
@@ -59,7 +58,7 @@ impl Views {
         if host.has_news || self.deliveries.is_empty() || !self.rollouts.iter().map(Option::as_ref).eq(rollouts) {
             self.rollouts = rollouts.map(Option::<&Rollout>::cloned).into();
             self.read(world);
-            self.compare_service(world);
+            Self::compare_service(world);
         }
         for index in self.deliveries.keys().filter(|index| **index != FLEET) {
             world.peers.iter().for_each(|peer| self.compare(world, *index, peer));
@@ -73,35 +72,16 @@ impl Views {
         self.states.get(&(index, peer.id)).copied().filter(|_| is_current && has_reported)
     }
 
-    fn release(&self, name: &Name, index: usize) -> Release {
-        let promoted = name.rollout.as_ref().filter(|it| it.state == State::Promoted(name.latest().version));
-        let promoted = promoted.map(|it| it.candidate.rollout);
-        Release {
-            latest: name.record(),
-            policy: None,
-            readers: None,
-            rollout: self.rollouts[index].clone(),
-            promoted,
-            note: Note::default(),
-        }
-    }
-
-    pub(crate) fn service(&self, world: &mut World) -> ServiceStatus {
-        let part = |index: usize| {
-            let name = &world.database.names[index];
-            ServicePart {
-                name: NAMES[index].clone(),
-                release: name.latest.as_ref().map(|_| self.release(name, index)),
-                is_visible: true,
-            }
-        };
-        let parts: Vec<_> = (0..FLEET).map(part).collect();
-        world.hosts[0].roster.service_status("shop", &parts, ServiceDetail::Machines)
+    pub(crate) fn outcome(&self, name: &Name, version: Version) -> Option<Outcome> {
+        self.history.outcomes.get(&(name.file.clone(), version)).map(|it| it.outcome)
     }
 
     /// Compares the service's facts, and its verdict, which sets the exit status, with the machines.
-    fn compare_service(&self, world: &mut World) {
-        let service = self.service(world);
+    fn compare_service(world: &mut World) {
+        let service = service(world);
+        if let Some(shown) = &service.facts.operation {
+            outcomes::check_shown(world, shown);
+        }
         facts::compare(world, &service);
         for peer in world.peers.iter().filter(|peer| peer.connections[0].is_current()) {
             let machine = peer.machine();
@@ -139,7 +119,7 @@ impl Views {
             let delivery = roster.delivery(&record, record.version);
             let streamed = roster.hub().read(|overview| overview.files.get(&record.id).and_then(|view| view.rollout));
             assert!(streamed.is_none_or(|it| it == delivery.counts), "the stream has {streamed:?}: {delivery:#?}");
-            let listing = roster.release(&self.release(name, index), Listed::All);
+            let listing = roster.release(&world.database.release(index), &world.database.current_orders(), Listed::All);
             let is_well =
                 |it: &ReleaseMachine| it.held || matches!(it.state, ReleaseState::Live | ReleaseState::Healthy);
             assert!(
@@ -286,8 +266,8 @@ impl Views {
             self.states
         );
 
-        let outcome = self.history.outcomes.get(&(name.file.clone(), latest)).map(|(outcome, _)| *outcome);
-        let Outcome { live, failed: recorded, offline } = outcome.unwrap_or_default();
+        let outcome = self.outcome(name, latest).unwrap_or_default();
+        let [live, recorded, offline] = [outcome.good(), outcome.bad(), outcome.offline];
         // The version has been live on a machine that waits with a change of its definition.
         let redefined = world.peers.iter().filter(is_waiting).filter(|it| it.machine().version(index) == Some(latest));
         // A machine whose revert is blocked keeps the result that the version had before its trial.
@@ -300,6 +280,16 @@ impl Views {
         assert!(failed.abs_diff(recorded as usize) <= stranded && offline == 0, "the history of {index}: {outcome:?}");
         check_running(world, index, has_failed);
     }
+}
+
+pub(crate) fn service(World { database, hosts, .. }: &mut World) -> ServiceStatus {
+    let part = |index: usize| ServicePart {
+        name: NAMES[index].clone(),
+        release: database.names[index].latest.as_ref().map(|_| database.release(index)),
+        is_visible: true,
+    };
+    let parts: Vec<_> = (0..FLEET).map(part).collect();
+    hosts[0].roster.service_status("shop", &parts, &database.current_orders(), ServiceDetail::Machines)
 }
 
 fn runs_candidate(peer: &Peer, index: usize) -> bool {

@@ -1,10 +1,12 @@
 //! Two simulated hosts on one database, and their peers.
 
+use grapevine_control::wire::operation::Operation;
+use grapevine_control::wire::record::Record;
 use grapevine_control::wire::rollout::{Pulse, Rollout};
 use grapevine_control::wire::turn::Need;
 use grapevine_control::wire::wait::WaitReason;
 
-use super::database::Database;
+use super::database::{Database, Journal};
 use super::definition::{CODE, Definition, FLEET, KEYS};
 use super::host::{Host, send_requests};
 use super::name::Name;
@@ -23,6 +25,7 @@ pub(crate) struct World {
     /// The ID of the latest rollout.
     pub(crate) rollout_id: u64,
     pub(crate) saved_pulse: Pulse,
+    pub(crate) saved_journal: Journal,
     pub(crate) hosts: [Host; 2],
 }
 
@@ -52,6 +55,7 @@ impl World {
             published: Vec::new(),
             rollout_id: 0,
             saved_pulse: Pulse::default(),
+            saved_journal: Journal::default(),
             hosts: [Host::new(), Host::new()],
         };
         if setup.contains(&Setup::ByHand) {
@@ -83,6 +87,12 @@ impl World {
                 && peer.status.slots.services.iter().all(|service| service.slot.is_none())
         };
         self.is_defined() && self.peers.iter().all(is_deployed)
+    }
+
+    /// Returns an operation as the first host shows it.
+    pub(crate) fn describe(&self, record: &Record) -> Operation {
+        let releases = self.database.case(record).releases;
+        self.hosts[0].roster.describe_operation(record, &Vec::from_iter(&releases)).0
     }
 
     /// Returns when a rollout or a symlink last moved.
@@ -177,6 +187,7 @@ impl World {
         let interval_ms = if self.database.names.iter().any(is_busy) { 2 * TICK_MS } else { 10 * TICK_MS };
         if std::mem::take(&mut host.is_woken) || now_ms.is_multiple_of(interval_ms) {
             host.drive(&mut self.database);
+            host.review(&mut self.database);
         }
         self.peers.iter_mut().for_each(|peer| send_requests(peer, number, now_ms));
     }

@@ -1,6 +1,7 @@
 //! The health and the operation in a service's summary.
 
-use grapevine_control::wire::facts::{HealthState, OperationState};
+use grapevine_control::wire::facts::HealthState;
+use grapevine_control::wire::operation::OperationState;
 
 use super::super::definition::NAMES;
 use super::*;
@@ -17,7 +18,7 @@ fn error_of_an_artifact_is_hidden_from_a_caller_who_may_not_see_it() {
     let mut runner = run(&[], &[Deployed, Sicken(0, FOR_EVER), Wait(30_000)]);
     for is_visible in [true, false] {
         let parts = [ServicePart { name: NAMES[Code as usize].clone(), release: None, is_visible }];
-        let status = runner.world.hosts[0].roster.service_status("shop", &parts, ServiceDetail::Machines);
+        let status = runner.world.hosts[0].roster.service_status("shop", &parts, &[], ServiceDetail::Machines);
         let facts = &status.machines[0].facts;
         assert_eq!((facts.health, facts.reason.is_some()), (HealthState::Unhealthy, is_visible));
     }
@@ -39,12 +40,12 @@ fn update_is_incomplete_while_a_machine_that_lacks_it_may_be_reconnecting() {
 }
 
 #[test]
-fn abort_does_not_hide_a_later_restart_that_is_incomplete() {
+fn restart_that_awaits_a_dead_machine_does_not_hide_an_abort() {
     let mut runner = run(&[Machines(2)], &[Deployed, Push(Code, FailsReload, Staged), Wait(FAILURE_MS)]);
     assert_eq!(runner.operation_state(), OperationState::Aborted);
 
     runner.then(&[Kill(1, FOR_EVER), Wait(15_000), Restart, Wait(30_000)]);
-    assert_eq!(runner.operation_state(), OperationState::Incomplete);
+    assert_eq!(runner.operation_state(), OperationState::Aborted);
 }
 
 #[test]

@@ -1,0 +1,71 @@
+//! The outcomes of operations, and the content that rollbacks withdraw.
+
+use grapevine_control::wire::operation::OperationOutcome::{self, Aborted, Failed, Open, Succeeded, Superseded};
+use grapevine_control::wire::operation::OperationState;
+
+use super::super::definition::CODE;
+use super::*;
+
+impl Runner {
+    /// Leaves out the first pushes of the code and the settings.
+    fn outcomes(&self) -> Vec<OperationOutcome> {
+        self.world.database.journal.records.iter().skip(2).map(|it| it.operation.outcome).collect()
+    }
+
+    fn latest_version(&self) -> u64 {
+        self.world.database.names[CODE].latest().version.0
+    }
+}
+
+#[test]
+fn finished_restart_stays_finished_through_a_drain_and_a_server_restart() {
+    let mut runner = run(&[Machines(3)], &[Deployed, Restart, Settle, Drain(0), Wait(10_000), Kill(1, FOR_EVER)]);
+    runner.then(&[StopHosts(Both, 2000), Wait(30_000)]);
+    assert_eq!(runner.outcomes(), [Succeeded; 2]);
+    assert_eq!(runner.service_status().facts.operation.unwrap().state, OperationState::Finished);
+}
+
+#[test]
+fn machine_that_has_finished_stays_finished_while_the_operation_awaits_another() {
+    let mut runner = run(&[Machines(2), Limits(Rules { parallel: 2, ..STRICT })], &[Deployed, Kill(1, 90_000)]);
+    runner.then(&[Wait(15_000), Restart, Wait(30_000), Kill(0, FOR_EVER), StopHosts(Both, 2000), Wait(15_000)]);
+    assert_eq!(runner.outcomes(), [Open]);
+
+    runner.apply(Wait(90_000));
+    assert_eq!(runner.outcomes(), [Succeeded]);
+}
+
+#[test]
+fn each_ending_has_its_outcome_and_a_later_illness_changes_none() {
+    let mut runner = run(&[Machines(2)], &[Deployed, Push(Code, FailsReload, Staged), Settle]);
+    runner.then(&[Push(Code, Crashes, Direct), Settle, Push(Code, Good, Staged), Push(Code, Good, Staged), Settle]);
+    runner.then(&[Hang(0, FOR_EVER), Wait(60_000)]);
+    assert_eq!(runner.outcomes(), [Aborted, Failed, Superseded, Succeeded]);
+}
+
+#[test]
+fn drain_of_the_last_serving_machine_stays_open_until_it_is_drained() {
+    let runner = run(&[Machines(2)], &[Deployed, Drain(0), Wait(10_000), Drain(1), Wait(60_000)]);
+    assert_eq!(runner.outcomes(), [Succeeded, Open]);
+}
+
+#[test]
+fn neither_a_second_rollback_nor_the_job_of_the_bad_release_brings_it_back() {
+    let mut runner = run(&[Machines(2)], &[Deployed, Push(Code, Good, Staged), Settle, RollBack(Code, Direct), Settle]);
+    runner.then(&[RollBack(Code, Direct), RollBack(Code, Now), Rerun(Code, 0), Settle]);
+    assert_eq!((runner.latest_version(), runner.outcomes()), (3, vec![Succeeded; 2]));
+
+    // Its version has lost its hash by now.
+    runner.then(&[Push(Code, Good, Direct), Push(Code, Good, Direct), Push(Code, Good, Direct), Rerun(Code, 3)]);
+    assert_eq!((runner.latest_version(), runner.withdrawals.refusals), (6, 2));
+}
+
+#[test]
+fn failed_rollback_withdraws_nothing_until_its_retry() {
+    let mut runner = run(&[], &[Deployed, Push(Code, Good, Staged), Settle, FailStarts(FOR_EVER)]);
+    runner.then(&[RollBack(Code, Direct), Wait(90_000), RollBack(Code, Direct), Rerun(Code, 0)]);
+    assert_eq!((runner.outcomes(), runner.withdrawals.refusals), (vec![Succeeded, Failed, Open], 1));
+
+    runner.then(&[Wait(90_000), Rerun(Code, 0)]);
+    assert_eq!(runner.outcomes(), [Succeeded, Failed, Failed, Open]);
+}

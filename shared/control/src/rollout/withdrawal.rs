@@ -1,0 +1,35 @@
+//! Decides whether a rollback has withdrawn some content from a name. It stays withdrawn until it is published again.
+
+use crate::wire::operation::{Operation, OperationKind, Subject};
+
+/// What the operations of a file, newest first, say about one content. They outlive the hash of a pruned version.
+#[derive(Debug, Clone, Copy)]
+pub struct Trail<'a> {
+    pub operations: &'a [Operation],
+    pub file: &'a str,
+    pub hash: &'a str,
+}
+
+impl Trail<'_> {
+    /// Returns the last version with the content, given the last `retained` one. If a rollback is the next version, and
+    /// [stands](Self::stands), the content is withdrawn.
+    pub fn last_version(&self, retained: Option<u64>) -> Option<u64> {
+        let last = |(_, it): (_, &Subject)| {
+            let replaced = it.replaced_hash.as_ref().filter(|hash| *hash == self.hash).map(|_| it.version - 1);
+            if it.content_hash == self.hash { Some(it.version) } else { replaced }
+        };
+        self.published().filter_map(last).max().max(retained)
+    }
+
+    /// Returns whether the `rollback` with this version has not failed. A retry is a later operation with the same version.
+    pub fn stands(&self, rollback: u64) -> bool {
+        let mut attempts =
+            self.published().filter(|(it, own)| it.kind == OperationKind::Rollback && own.version == rollback);
+        attempts.next().is_none_or(|(latest, _)| !latest.needs_retry())
+    }
+
+    fn published(&self) -> impl Iterator<Item = (&Operation, &Subject)> {
+        let published = self.operations.iter().filter(|it| it.stage.is_none());
+        published.filter_map(|it| Some((it, it.artifact(self.file)?)))
+    }
+}
