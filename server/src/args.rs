@@ -9,6 +9,7 @@ use grapevine_base::flag_values::path;
 use grapevine_base::secret;
 use grapevine_bench::args::Bench;
 use grapevine_client::endpoint::{Endpoint, Proxy, Token};
+use grapevine_client::wait::quorum::Quorum;
 use shared::ids::{ClusterName, UserId};
 
 use crate::args::accounts::{Token as TokenCommand, User};
@@ -17,8 +18,8 @@ use crate::args::bridge::Bridge;
 use crate::args::cluster::Cluster;
 use crate::args::concurrency::Concurrency;
 use crate::args::fsck::Fsck;
-use crate::args::machines::Machines;
-use crate::args::names::{Diff, History, List, Promote, Pull, Remove, Rollback};
+use crate::args::machines::{MachineAction, Machines};
+use crate::args::names::{Diff, History, List, OperationFlags, Promote, Pull, Remove, Rollback};
 use crate::args::peer::Peer;
 use crate::args::push::Push;
 use crate::args::republish::Republish;
@@ -346,6 +347,21 @@ fn url_flag() -> Arg {
 }
 
 impl Command {
+    /// Returns the options of a command that begins an operation, and its `--min` if it has one.
+    pub(crate) fn waiting(&mut self) -> Option<(&mut OperationFlags, Option<&mut Option<Quorum>>)> {
+        match self {
+            Self::Push(Push { waiting, .. })
+            | Self::Promote(Promote { waiting, .. })
+            | Self::Rollback(Rollback { waiting, .. }) => Some((&mut waiting.operation, Some(&mut waiting.min))),
+            Self::Restart(Restart { waiting, min, .. }) => Some((waiting, Some(min))),
+            Self::Machines(Machines {
+                action: Some(MachineAction::Drain(flags) | MachineAction::Undrain(flags)),
+                ..
+            }) => Some((&mut flags.waiting, None)),
+            _ => None,
+        }
+    }
+
     /// Returns an error message if the combination of flags is invalid.
     pub(crate) fn contradiction(&self) -> Option<String> {
         match self {

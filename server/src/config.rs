@@ -251,6 +251,7 @@ fn complete(
     layers: &Layers<'_>,
 ) -> Result<(), ConfigError> {
     apply_url_flag(command, matches)?;
+    prefer_typed_wait(command, innermost(matches));
     match command {
         args::Command::Serve(serve) => {
             serve.keep_versions_given = layers.is_given(matches, "keep-versions");
@@ -273,6 +274,21 @@ fn innermost(matches: &ArgMatches) -> &ArgMatches {
 /// Joins the values of `--amqp-url`, whose field holds one string.
 fn amqp_urls(matches: &ArgMatches) -> Option<String> {
     Some(innermost(matches).get_many::<String>("amqp_url")?.cloned().collect::<Vec<_>>().join(","))
+}
+
+/// Lets `--detach` on the command line override `--wait` and `--min` from another source, and the reverse.
+fn prefer_typed_wait(command: &mut args::Command, matches: &ArgMatches) {
+    let Some((flags, min)) = command.waiting() else { return };
+    let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+
+    match (is_typed("detach"), is_typed("wait") || (min.is_some() && is_typed("min"))) {
+        (true, false) => {
+            flags.wait = None;
+            min.and_then(Option::take);
+        }
+        (false, true) => flags.detach = false,
+        _ => {}
+    }
 }
 
 /// Lets `--url` stand in for a positional URL. clap cannot give one argument both forms.

@@ -120,7 +120,7 @@ pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
         }
         StagesState::Aborted => format!("{position}: {reason}"),
         StagesState::Promoted => format!("promoted to v{}", stages.version),
-        StagesState::Superseded => "the name was published again, which ended the rollout".to_owned(),
+        StagesState::Superseded => "a later push or a rollback has ended the rollout".to_owned(),
     };
     printable(&format!("{name}: {state}"))
 }

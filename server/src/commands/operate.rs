@@ -92,4 +92,3 @@ pub(super) fn detach(id: OperationId, response: &impl Serialize, json: bool) -> 
     remark([format!("follow it with {}", operations::follow_hint(id))]);
     Ok(writeln!(out, "{id}")?)
 }
-

@@ -28,7 +28,7 @@ pub(super) async fn run(Rollback { name, to, from, now, yes, waiting, common }: 
 
     let published = session.restore(&planned, now).await.map_err(classify)?;
     if !common.json {
-        remark([planned.describe()]);
+        remark([planned.describe(published.changed)]);
     }
 
     let restored = Some(planned.plan.to);
@@ -41,7 +41,7 @@ pub(super) async fn run(Rollback { name, to, from, now, yes, waiting, common }: 
     {
         print_unwaited(published, restored, common.json)?;
         remark((!common.json).then(|| facts::health(name.as_str(), &facts)));
-        return if facts.is_serving() { Ok(()) } else { Err(anyhow!(planned.remedy())) };
+        return if facts.is_serving() { Ok(()) } else { Err(anyhow!(planned.remedy(&facts))) };
     }
     report(&session, published, restored, &waiting, common.json).await
 }

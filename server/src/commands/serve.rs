@@ -108,6 +108,9 @@ pub(super) async fn run(
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
+    if is_restored {
+        store.abandon_restarts().await?;
+    }
     supervisor.fleet().decide_operations_in(store.clone());
     // Again, for what a first start has created.
     close_to_others(&flags.data_dir);

@@ -34,6 +34,21 @@ fn precedence_is_flag_env_file_default() {
 }
 
 #[test]
+fn typed_way_of_waiting_overrides_the_opposite_from_the_environment() {
+    for (line, variable, is_detached) in [
+        ("push a --wait 1m", ("GRAPEVINE_DETACH", "true"), false),
+        ("restart a --min 1", ("GRAPEVINE_DETACH", "true"), false),
+        ("machines drain a", ("GRAPEVINE_DETACH", "true"), true),
+        ("machines drain a --detach", ("GRAPEVINE_WAIT", "1m"), true),
+        ("rollback a --detach", ("GRAPEVINE_MIN", "1"), true),
+    ] {
+        let args = ["grapevine"].into_iter().chain(line.split(' ')).map(OsString::from);
+        let mut command = load(args, |name| (name == variable.0).then(|| variable.1.into())).unwrap().cli.command;
+        assert_eq!(command.waiting().unwrap().0.detach, is_detached, "{line}");
+    }
+}
+
+#[test]
 fn way_is_an_alias_of_trace() {
     for (command, table) in [("trace", "trace"), ("trace", "way"), ("way", "trace"), ("way", "way")] {
         let mut config = tempfile::NamedTempFile::new().unwrap();

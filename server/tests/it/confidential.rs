@@ -202,7 +202,7 @@ mod slow {
         let mut away = teams.machine(&fleet, "away", "role=db,env=test").await;
         teams.push("1", " --readers role=db --wait 1m");
         away.stop();
-        let narrowed = teams.workspace.expect(0, "push tls --readers role=db,env=prod");
+        let narrowed = teams.workspace.expect(0, "push tls --readers role=db,env=prod --detach");
         assert!(narrowed.stderr.contains("rotate the secret"), "{narrowed:#?}");
         away.restart();
         for (name, machine) in [("test", &test), ("away", &away)] {
@@ -213,7 +213,7 @@ mod slow {
         teams.wait_for_key("prod/live", "2").await;
         assert_none(&teams.traces("test", &test, &[]));
 
-        let moved = teams.workspace.expect(0, "push tls --readers env=test");
+        let moved = teams.workspace.expect(0, "push tls --readers env=test --detach");
         assert!(moved.stderr.contains("rotate the secret"), "{moved:#?}");
         teams.wait_for_key("test/export", "2").await;
         let is_excluded = async || teams.workspace.expect(1, "status tls").stdout.contains("lacks the label env=test");

@@ -159,7 +159,7 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn machine_killed_in_its_trial_aborts_the_rollout_which_a_retry_completes() {
         let (fleet, path) = start(2).await;
-        push(&workspace(&fleet, "second"), "-m Second");
+        push(&workspace(&fleet, "second"), "-m Second --detach");
         let is_trying = |release: &ReleaseOut| release.count(ReleaseState::Trying) == 1;
         let machines = fleet.wait_for(&path, is_trying).await.machines;
         let [canary, other] = [site(&fleet, &machines[0].name).await, site(&fleet, &machines[1].name).await];

@@ -196,14 +196,14 @@ command.wait()";
         let shop = Shop::start(&fleet, &ALL_STEPS, "1m").await;
         shop.workspace.run("policy code --stages 1,pause,100%");
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         shop.wait_for("status shop", "rollout of v2: paused").await;
 
         let deployment = Deployment::new("alice/code", shop.workspace.path("live")).with("check", ["absent-npm"]);
         let _peer = fleet.new_machine("web-11").deploy(&deployment).start().await;
         shop.wait_for("status code", "healthy on 2 of 3").await;
         shop.workspace.run("rollout resume code");
-        shop.wait_for("status shop", "passed on 2 of 2").await;
+        shop.wait_for("status shop", "passed on 2 of 3; failed on web-11").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -175,7 +175,7 @@ impl Shop {
 
     async fn begin_slow_rollback(&self) -> usize {
         self.workspace.write("slow", "");
-        self.workspace.run("rollback site --to 1");
+        self.workspace.run("rollback site --to 1 --detach");
         eventually("a machine is starting", async || self.workspace.path("waiting").exists()).await;
         let first = self.assert_one_machine_restarted();
         MACHINES.iter().position(|name| *name == first).unwrap()
@@ -465,7 +465,7 @@ mod slow {
         let shop = Shop::open(&fleet, &["one", "two"]).await;
         shop.stall_rollback("'2m'").await;
         shop.workspace.write("site/page", "three");
-        shop.workspace.run("push site");
+        shop.workspace.run("push site --detach");
         eventually("the trial has begun", async || !shop.workspace.read("reloads").is_empty()).await;
         shop.remove("slow");
         shop.workspace.run("status site --wait 1m");

@@ -118,7 +118,7 @@ mod slow {
         let workspace = site(&fleet);
         let terminal = Terminal(&workspace);
         terminal.run(0, &format!("grapevine policy demo/site --soak 1h --url {url}"));
-        let pushed = terminal.run(0, &format!("grapevine push site --user demo --url {url}"));
+        let pushed = terminal.run(0, &format!("grapevine push site --user demo --detach --url {url}"));
         let status = terminal.start(hint(&pushed, "status"));
         status.wait_for_log("passed on 0 of 1 machine; trying web-1");
 

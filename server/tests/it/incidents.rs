@@ -163,7 +163,7 @@ pub(crate) async fn repeated_rollback_never_restores_the_bad_release_unasked(fle
     shop.workspace.write("code/page", "broken");
     shop.expect(1, "push code --now", "failed");
     shop.push("code", "fix");
-    shop.expect(2, "rollback code", "run `grapevine rollback code --to 8` or `grapevine rollback code --to 7`");
+    shop.expect(2, "rollback code", "--to 7` for the last good one, v7, or `grapevine rollback code --to 8`");
     let declined = shop.press_enter_at("rollback code");
     assert!(declined.status == Some(1) && declined.stdout.contains("content of v7? [y/N]"), "{declined:?}");
     assert_eq!(shop.latest(), 9);

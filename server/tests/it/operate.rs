@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use grapevine_control::wire::deploy_status::VersionOut;
+use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::service_status::ServiceStatus;
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::fleet::Fleet;
@@ -230,7 +232,7 @@ pub(crate) async fn orders_outlast_their_host(first: &mut Fleet, second: &Fleet)
     let old = site.pair_in(".");
     let new = site.issue();
     site.workspace.run("machines drain web-1 --wait 1m");
-    site.workspace.run("push cert --with key=key");
+    site.workspace.run("push cert --with key=key --detach");
     first.server.kill();
 
     let survivor = Workspace::new(second);
@@ -301,9 +303,17 @@ mod slow {
 
         // The drain keeps every machine from taking the first two.
         site.workspace.run("machines drain web-3 --wait 1m");
-        site.workspace.run("rollback cert");
-        site.workspace.run("rollback cert --from 3");
-        site.expect(0, "rollback cert --from 4", "key v5: published the content that belongs with cert v3");
+        site.workspace.run("rollback cert --detach");
+        site.workspace.refuses("rollback cert --from 3", "--to 2");
+
+        // Only the API returns a whole set to withdrawn content.
+        let cert = site.workspace.json::<Vec<VersionOut>>("history cert").remove(0).file.id;
+        for version in [2, 3] {
+            let request =
+                fleet.request(Method::POST, &format!("/files/{cert}/rollback")).json(&json!({ "version": version }));
+            let published: PublishOut = request.send().await.unwrap().error_for_status().unwrap().json().await.unwrap();
+            assert_eq!([published.file.version, published.with[0].file.version], [version + 2; 2]);
+        }
 
         site.workspace.run("machines undrain web-3 --wait 1m");
         site.workspace.run("status --service shop --wait 1m");
@@ -322,7 +332,7 @@ mod slow {
         fleet.server.kill();
         fleet.server.restart();
 
-        site.workspace.run("machines drain web-2");
+        site.workspace.run("machines drain web-2 --detach");
         site.wait_for_status("blocked by web-1 (drained)").await;
         site.expect(3, "machines drain web-2 --wait 1s", "machines undrain web-1");
         site.workspace.run("machines undrain web-2 --wait 1m");
@@ -338,7 +348,7 @@ mod slow {
         site.workspace.run(PUSH);
         site.power_on(0).await;
         site.workspace.run("machines unhold web-1");
-        site.workspace.run("machines drain web-2");
+        site.workspace.run("machines drain web-2 --detach");
         site.wait_for_status("blocked by web-1 (drained)").await;
         site.workspace.run("machines undrain web-2 --wait 1m");
         site.workspace.run("machines undrain web-1 --wait 1m");
@@ -370,7 +380,7 @@ mod slow {
         let site = Site::open(&fleet).await;
         site.workspace.write("web-3/sick", "");
         site.wait_for_status("healthy on 2 of 3; 1 unhealthy").await;
-        site.workspace.run("machines drain web-1");
+        site.workspace.run("machines drain web-1 --detach");
         site.wait_for_status("unhealthy machines go first: web-3").await;
         site.expect(3, "machines drain web-1 --wait 1s", "waiting to drain");
 

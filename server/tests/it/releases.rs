@@ -37,7 +37,7 @@ pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut
     workspace.write("site/large", random_bytes(1, 5 << 20));
     for page in ["one", "bad", "three"] {
         workspace.write("site/page", format!("{page}\n"));
-        workspace.run(&format!("push site --name staging -m write-{page}"));
+        workspace.run(&format!("push site --name staging -m write-{page} --detach"));
     }
     workspace.run("promote staging prod --version 1 --wait 1m");
     workspace.run("policy prod --stages 1 --soak 0");
@@ -45,7 +45,7 @@ pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut
     assert_eq!(workspace.read("live/page"), "one\n");
 
     workspace.run("policy prod --stages 1,pause,100%");
-    workspace.run("push site --name prod -m direct --if-version 1");
+    workspace.run("push site --name prod -m direct --if-version 1 --detach");
     let patch = "diff --git a/page b/page\n--- a/page\n+++ b/page\n@@ -1 +1 @@\n-one\n+three\n";
     assert!(
         workspace.run("diff prod").contains(&format!("from v1 to v2: 1 changed\nchanged page (4 B -> 6 B)\n{patch}"))

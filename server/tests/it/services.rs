@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use grapevine_control::wire::machine::MachineOut;
-use grapevine_control::wire::notification::NotifyEvent::{Recovered, Unhealthy};
+use grapevine_control::wire::notification::NotifyEvent::{Operation, Recovered, Unhealthy};
 use grapevine_testbed::client::{Outcome, Workspace};
 use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
@@ -122,8 +122,8 @@ pub(crate) async fn names_of_a_service_share_one_limit(fleet: &Fleet) {
 
     site.push("env", "red", " --wait 1m", 0);
     site.workspace.run("policy env --stages 100% --max-parallel 3 --soak 0");
-    site.push("code", "two", "", 0);
-    site.push("env", "blue", "", 0);
+    site.push("code", "two", " --detach", 0);
+    site.push("env", "blue", " --detach", 0);
     site.workspace.run("status --wait 1m");
     assert_eq!(site.take_reloads().len(), 9);
 }
@@ -245,11 +245,12 @@ mod slow {
         site.push("env", "blue", " --now --wait 1m", 0);
         assert!(site.hooks.runs().iter().all(|run| run.name == "code"), "{:#?}", site.hooks.runs());
 
+        receiver.expect(&[Operation]).await;
         site.workspace.write("sick-web-1", "");
-        let outage = receiver.expect(&[Unhealthy]).await;
+        let outage = receiver.expect(&[Operation, Unhealthy]).await;
         assert!(outage.text.contains("Service shop: "), "{outage:?}");
         fs::remove_file(site.workspace.path("sick-web-1")).unwrap();
-        receiver.expect(&[Unhealthy, Recovered]).await;
+        receiver.expect(&[Operation, Unhealthy, Recovered]).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -259,23 +260,23 @@ mod slow {
         let service =
             format!("{{ name = 'shop', health = 'true', deploy = 'alice/code={}' }}", workspace.path("live").display());
         workspace.write("code/page", "one");
-        workspace.run("push code");
+        workspace.run("push code --detach");
         let mut machine = fleet.new_machine("web-1").flags(&["--service", &service]).start().await;
         workspace.run("status code --wait 1m");
         machine.stop();
         assert!(Command::new(binary()).args(&machine.args).arg("--once").output().unwrap().status.success());
         workspace.write("code/page", "two");
-        workspace.run("push code");
+        workspace.run("push code --detach");
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn failed_configuration_reaches_no_further_service_through_a_rollout_or_its_rollback() {
         let fleet = Fleet::cluster(0, &[]);
         let site = serve(&fleet, 3, &[CODE]).await;
-        site.push("env", "bad", "", 0);
+        site.push("env", "bad", " --detach", 0);
         site.define(&[CODE, ENV], 1);
         site.hooks.take_runs();
-        site.push("code", "two", "", 0);
+        site.push("code", "two", " --detach", 0);
         // The rollout can pass all its stages between two requests for its status.
         let has_candidate = |number| site.workspace.read(&format!("web-{number}/live/page")) == "two";
         eventually("the rollout has begun", async || (1..=3).any(has_candidate)).await;
@@ -301,7 +302,7 @@ mod slow {
         workspace.write("code/page", "one");
         workspace.run("push code --wait 1m");
         workspace.write("code/page", "two");
-        workspace.run("push code");
+        workspace.run("push code --detach");
         eventually("the machine is drained", async || drained.exists()).await;
         machine.stop();
         assert!(!drained.exists());
@@ -319,9 +320,9 @@ mod slow {
         site.hooks.take_runs();
 
         site.push("env", "bad", " --wait 1m", 1);
-        site.push("code", "two", "", 0);
+        site.push("code", "two", " --detach", 0);
         site.wait_for_status("code", "web-1, web-2  waiting  waiting until the latest push of alice/env is live").await;
-        site.push("env", "blue", "", 0);
+        site.push("env", "blue", " --detach", 0);
         site.wait_for_status("code", "1 of 2 machines done").await;
         site.workspace.run("rollout resume env");
         site.workspace.run("status --wait 1m");
@@ -333,7 +334,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let site = serve(&fleet, 2, &[CODE]).await;
         site.workspace.run("policy code --stages 100%,pause");
-        site.push("code", "two", "", 0);
+        site.push("code", "two", " --detach", 0);
         site.wait_for_status("code", "paused").await;
         site.hooks.take_runs();
         let report = site.define(&[], 0);
@@ -368,7 +369,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let mut site = serve(&fleet, 1, &[CODE]).await;
         site.workspace.run("policy code --soak 1h");
-        site.push("code", "two", "", 0);
+        site.push("code", "two", " --detach", 0);
         eventually("the soak has begun", async || site.hooks.runs().iter().any(|run| run.step == "undrain")).await;
         site.machines[0].stop();
         site.machines[0].restart();

@@ -232,7 +232,11 @@ mod slow {
             edit_in_place(path, b"damage", 100);
         }
         assert!(bytes_read_by_push(&workspace, "") > 32 * MIB);
-        assert_eq!(workspace.run("history site").lines().count(), 3, "a heading and two versions");
+        assert_eq!(
+            workspace.run("history site").lines().take_while(|it| !it.is_empty()).count(),
+            3,
+            "a heading and two versions"
+        );
     }
 
     #[tokio::test(flavor = "multi_thread")]

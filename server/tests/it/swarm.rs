@@ -65,7 +65,8 @@ impl<'a> App<'a> {
 
     fn push_interrupted(&self, flags: &str, at: Interruption, meanwhile: impl FnOnce()) -> Outcome {
         let proxy = Proxy::start(self.fleet.port);
-        self.workspace.run_interrupted(&format!("push app{flags}"), proxy.interrupt("PUT", at), meanwhile)
+        let detach = if flags.contains("--wait") { "" } else { " --detach" };
+        self.workspace.run_interrupted(&format!("push app{flags}{detach}"), proxy.interrupt("PUT", at), meanwhile)
     }
 
     fn page(&self, machine: &str) -> String {

@@ -31,9 +31,10 @@ impl Client {
         self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json()
     }
 
-    /// Returns the operations that concern a `service` or an `artifact`, as `filter` says, newest first.
+    /// Returns the latest 100 operations that concern a `service` or an `artifact`, as `filter` says, newest first.
     pub async fn operations(&self, filter: &str, name: &str) -> Result<Vec<Operation>, ClientError> {
-        self.list("/operations", &parameter(filter, Some(name))).try_collect().await
+        let path = format!("/operations?limit=100{}", parameter(filter, Some(name)));
+        self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json()
     }
 
     /// Waits up to `wait` for the operation's outcome, unless the client's wait ends earlier.

@@ -401,7 +401,10 @@ fn describe_sent(sent_bytes: u64, size_bytes: u64) -> String {
 fn refuse_kind_change(latest: &FileOut, source: &Source) -> Result<(), PublishError> {
     let Some((old, new)) = kind_change(latest, source.is_directory()) else { return Ok(()) };
     let name = &latest.filename;
-    Err(PublishError::Refused(format!("{name} is a {old}; pass --allow-kind-change to replace it with a {new}")))
+    let archive = if old == "directory" { ". An archive is not unpacked, so push the directory itself" } else { "" };
+    Err(PublishError::Refused(format!(
+        "{name} is a {old}; pass --allow-kind-change to replace it with a {new}{archive}"
+    )))
 }
 
 fn default_name(path: &Path) -> Result<Name, PublishError> {

@@ -3,7 +3,7 @@
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::rollout::rollback::Goal;
-use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::facts::{FleetFacts, HealthState};
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::rollback::{Further, RollbackAction, RollbackMember, RollbackPlan};
 use reqwest::StatusCode;
@@ -35,8 +35,8 @@ impl Planned {
         self.plan.action == RollbackAction::Join && self.plan.finished
     }
 
-    /// Says what the command does. A discard and a finished rollback also say how to go further back.
-    pub fn describe(&self) -> String {
+    /// Says what the command has done. A discard and a finished rollback also say how to go further back.
+    pub fn describe(&self, has_published: bool) -> String {
         let RollbackPlan { action, latest, from, to, finished, with, services, .. } = &self.plan;
         let name = &self.name;
         let target = self.plan.target();
@@ -46,6 +46,9 @@ impl Planned {
         printable(&match action {
             RollbackAction::Publish if to == latest => {
                 format!("{name} stays on {target}; machines where it has failed try it again")
+            }
+            RollbackAction::Publish | RollbackAction::Choose if !has_published => {
+                format!("{name} already has the content of {target}")
             }
             RollbackAction::Publish | RollbackAction::Choose => {
                 let used = if services.is_empty() { String::new() } else { format!(" (used by {})", listed(services)) };
@@ -85,7 +88,11 @@ impl Planned {
     }
 
     /// Says what may help if the service is not healthy although there is nothing left to roll back.
-    pub fn remedy(&self) -> String {
+    pub fn remedy(&self, facts: &FleetFacts) -> String {
+        if facts.count(HealthState::Offline) + facts.count(HealthState::Stopped) == facts.total() {
+            return printable(&format!("no machine of {} is online; see {}", self.name, Hint::client("machines")));
+        }
+
         let restart = |service: &String| Hint::client("restart").operand(service).options("--now").to_string();
         let restarts: Vec<_> = self.plan.services.iter().map(restart).collect();
         let restart = if restarts.is_empty() {
@@ -98,9 +105,16 @@ impl Planned {
 
     /// Returns the command for each retained version that the operator could mean.
     fn choices(&self) -> String {
-        let skipped = self.plan.skipped.iter().filter(|it| !it.pruned).map(|it| it.version);
-        let good = (self.plan.action == RollbackAction::Choose).then_some(self.plan.to);
-        skipped.chain(good).map(|version| self.hint().flag("to", version).to_string()).collect::<Vec<_>>().join(" or ")
+        let command = |version| self.hint().flag("to", version);
+        let good = (self.plan.action == RollbackAction::Choose)
+            .then(|| format!("{} for the last good one, {}", command(self.plan.to), self.plan.target()));
+        let skipped = self
+            .plan
+            .skipped
+            .iter()
+            .filter(|it| !it.pruned)
+            .map(|it| format!("{} despite its warning", command(it.version)));
+        good.into_iter().chain(skipped).collect::<Vec<_>>().join(", or ")
     }
 
     /// Refuses a plan that needs a choice, when nobody can be asked.

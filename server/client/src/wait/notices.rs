@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use grapevine_base::hint::Hint;
-use grapevine_control::wire::delivery::DeliveryOut;
+use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
+use grapevine_control::wire::facts::HealthState;
 use grapevine_control::wire::readiness::ReadyOut;
 use grapevine_control::wire::wait::{Wait, Waiter};
 use shared::format::{counted, printable};
@@ -80,7 +81,10 @@ impl Notices {
     fn name_absentees(&mut self, delivery: &DeliveryOut) {
         let absent =
             delivery.machines.iter().filter(|it| matches!(it.state, RolloutState::Offline | RolloutState::Legacy));
-        let new: Vec<_> = absent.filter(|machine| self.absentees.insert(machine.id)).collect();
+        let new: Vec<_> = absent
+            .filter(|machine| !is_reconnecting(machine))
+            .filter(|machine| self.absentees.insert(machine.id))
+            .collect();
 
         let (named, others) = new.split_at(new.len().min(MAX_NAMED));
         for machine in named {
@@ -103,4 +107,9 @@ impl Notices {
             warn!("waiting for {others}; see {}", Hint::client("machines"));
         }
     }
+}
+
+/// A server that has just started knows nothing yet about its machines, so it is too early to advise forgetting one.
+pub(super) fn is_reconnecting(machine: &DeliveryMachine) -> bool {
+    machine.state == RolloutState::Offline && machine.facts.as_ref().is_some_and(|it| it.health == HealthState::Unknown)
 }

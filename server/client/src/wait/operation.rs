@@ -7,7 +7,7 @@ use tracing::warn;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
 use crate::operations;
-use crate::wait::notices::Notices;
+use crate::wait::notices::{Notices, is_reconnecting};
 use crate::wait::verdict::{Terms, Until};
 use crate::wait::{Cadence, Frame, INTERVAL, Outlook, Reading, Subject, Wait};
 
@@ -47,6 +47,7 @@ impl Followed {
                 if terms.quorum().needs_offline(&delivery.counts) {
                     self.notices.report_absentees(&delivery);
                 }
+                self.absent.take_if(|_| delivery.machines.iter().any(is_reconnecting));
                 if let Some(shortfall) = terms.shortfall(&delivery.counts) {
                     warn!("{shortfall}; waiting for more to join");
                 }

@@ -154,7 +154,9 @@ impl Terms {
             (OperationOutcome::Aborted, _) => Verdict::Aborted,
             _ if is_lenient && self.quorum().is_met(&counts) => return Ok(()),
             (OperationOutcome::Succeeded, _) => return self.shortfall(&counts).map_or(Ok(()), Err),
-            (OperationOutcome::Superseded, kind) if kind.is_release() => Verdict::Superseded,
+            (OperationOutcome::Superseded, kind) if kind.is_release() && operation.stage.is_none() => {
+                Verdict::Superseded
+            }
             (OperationOutcome::Superseded, _) => Verdict::Countermanded,
             (OperationOutcome::Failed, _) if operation.failed.is_empty() => Verdict::NoMachine,
             (OperationOutcome::Open, _) if operation.state == OperationState::Paused && self.until == Until::Stall => {

@@ -95,7 +95,8 @@ impl Referee {
         record.finished = finished;
         record.was_incomplete |= operation.state == OperationState::Incomplete && operation.done > 0;
         let is_news = record != *stored;
-        let reason = if operation.total == 0 { Some(NO_MACHINE.to_owned()) } else { operation.reason.clone() };
+        let is_deserted = operation.total == 0;
+        let reason = if is_deserted { Some(NO_MACHINE.to_owned()) } else { operation.reason.clone() };
         if record.operation.is_open() && course != Course::Replaced {
             record.operation = operation;
         }
@@ -107,6 +108,8 @@ impl Referee {
             Course::Failing => {
                 if now_ms >= *self.failing_since.entry(id).or_insert(now_ms) + FAILURE_GRACE_MS {
                     record.end(OperationOutcome::Failed, reason.as_deref(), &now);
+                    // No machine is left that could recover.
+                    record.is_watched = !is_deserted;
                 }
             }
         }

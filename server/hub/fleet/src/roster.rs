@@ -33,7 +33,7 @@ use grapevine_base::events::Hub;
 use grapevine_base::names::name_key;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::machine::MachineOut;
-use grapevine_control::wire::operation::OperationId;
+use grapevine_control::wire::operation::{OperationId, OperationKind};
 use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::metadata::FileRecord;
 use prometheus_client::metrics::histogram::Histogram;
@@ -93,7 +93,7 @@ pub(crate) struct Roster {
     /// The stored restart counters.
     restarts: BTreeMap<String, u64>,
     /// The watched operation of each version.
-    watched: BTreeMap<(FileId, Version), OperationId>,
+    watched: BTreeMap<(FileId, Version), (OperationId, OperationKind)>,
     /// The latest operations that this host has stored, and told the machines of.
     pub(crate) begun: BTreeSet<OperationId>,
     /// The origin peer's rejections, and the time of the latest.

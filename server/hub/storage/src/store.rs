@@ -53,7 +53,7 @@ mod withdrawals;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -162,6 +162,8 @@ struct StoreInner {
     divergence: Mutex<Divergence>,
     peer_seals: Mutex<PeerSeals>,
     announcer: Mutex<Option<Weak<dyn announcements::Announcer>>>,
+    /// Number of transactions that have stored a notification.
+    stored_messages: AtomicU64,
 }
 
 impl StoreInner {
@@ -195,6 +197,7 @@ impl StoreInner {
             divergence: Mutex::default(),
             peer_seals: Mutex::default(),
             announcer: Mutex::default(),
+            stored_messages: AtomicU64::default(),
         }
     }
 }

@@ -67,7 +67,7 @@ mod slow {
         shop.systemctl("restart", "shop");
         shop.machine.restart();
         shop.wait_until_active(&drain).await;
-        shop.workspace.run("machines undrain web-1");
+        shop.workspace.run("machines undrain web-1 --detach");
         shop.wait_until_stopped(&drain).await;
     }
 
@@ -115,7 +115,7 @@ mod slow {
         let _exempt = connect("127.0.0.1", port);
         let request = connect("127.0.0.2", port);
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         shop.wait_until_active(&format!("grapevine-delay@{port}")).await;
         // Gives a peer that does not wait the time to show it.
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -156,7 +156,7 @@ mod slow {
 
         shop.define(&keys("1h"));
         shop.workspace.write("code/page", "three");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         shop.wait_until_active(&format!("grapevine-delay@{port}")).await;
         shop.workspace.run("rollback code --to 1 --now --wait 1m");
         assert_eq!(shop.workspace.read("live/page"), "one");
@@ -186,7 +186,7 @@ mod slow {
         );
         let shop = Shop::join(&fleet, &keys).await;
         shop.workspace.write("code/page", "one");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         wait_for_output(&shop.workspace, "status shop", "last error").await;
 
         let _listener = TcpListener::bind(("127.0.0.2", port)).unwrap();

@@ -63,7 +63,7 @@ mod slow {
         let shop = Shop::start(&fleet, keys).await;
         shop.workspace.run("policy code --soak 1h");
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         wait_for_content(&shop.workspace.path("ready"), "two").await;
 
         shop.systemctl("crash-and-restart", "shop");
@@ -81,7 +81,7 @@ mod slow {
         let shop = Shop::start(&fleet, &format!("unit = 'shop'\ntimeout = '{SHORT_TIMEOUT}'")).await;
         shop.workspace.write("systemd/hung-shop.service", "");
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         shop.wait_until_stopped("shop").await;
 
         // Outlasts `timeout`.
@@ -138,7 +138,7 @@ mod slow {
         let checked = shop.workspace.path("checked");
         shop.workspace.run("policy code --soak 1h");
         shop.workspace.write("code/page", "two");
-        shop.workspace.run("push code");
+        shop.workspace.run("push code --detach");
         wait_for_output(&shop.workspace, "status shop", "soaking").await;
 
         shop.workspace.write("systemd/properties-shop.service", "ActiveExitTimestampMonotonic=10000000\n");

@@ -33,6 +33,7 @@ async fn assert_refuses_writes(fleet: &Fleet) {
     assert_problem(upload, 503, "restoring").await;
     for (method, path) in [
         (Method::GET, "/commits/k"),
+        (Method::GET, "/files/x/rollback"),
         (Method::POST, "/checks/x"),
         (Method::POST, "/sets"),
         (Method::PUT, "/policies/x"),

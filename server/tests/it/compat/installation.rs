@@ -31,6 +31,19 @@ pub(super) struct Server {
     tokens: Value,
 }
 
+/// Earlier releases could recommend the version that a rollback had just replaced. The fixtures have no other target then.
+fn with_withdrawals(response: &Value) -> Value {
+    let mut response = response.clone();
+    if let Some([rollback, replaced, ..]) = response.as_array_mut().map(Vec::as_mut_slice)
+        && rollback["origin"]["kind"] == "rollback"
+        && replaced["last_good"] == true
+    {
+        replaced["last_good"] = false.into();
+        replaced["objection"] = format!("was rolled back by v{}", rollback["version"]).into();
+    }
+    response
+}
+
 impl Installation {
     /// Copies the directories of a server with embedded storage and of its peer.
     pub(super) fn of(release: Release) -> Self {
@@ -151,7 +164,7 @@ impl Installation {
     pub(super) async fn assert_served_whole(&self, server: &Server) {
         for (request, expected) in fields(&self.expected["responses"]) {
             let (token, route) = request.split_once(' ').unwrap();
-            assert_contains(&server.json(token, route).await, expected, request);
+            assert_contains(&server.json(token, route).await, &with_withdrawals(expected), request);
             if let Some(file) = route.strip_suffix("/history") {
                 server.assert_has_versions(token, file, expected).await;
             }

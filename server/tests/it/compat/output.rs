@@ -51,7 +51,13 @@ fn metric_items(text: &str) -> Vec<String> {
 
 /// Returns the first JSON value that a command prints, because `watch` never ends.
 fn first_value(installation: &Installation, args: &str) -> Value {
-    let mut child = installation.command().args(args.split(' ')).stdout(Stdio::piped()).spawn().unwrap();
+    let mut child = installation
+        .command()
+        .env("GRAPEVINE_DETACH", "true")
+        .args(args.split(' '))
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let stdout = BufReader::new(child.stdout.take().unwrap());
     let value = serde_json::Deserializer::from_reader(stdout).into_iter().next();
     child.kill().unwrap();

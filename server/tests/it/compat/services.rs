@@ -212,7 +212,7 @@ async fn wait_for_absent_machines(mut installation: Installation) {
     let fleet = Fleet { peers: vec![peer], server, installation };
 
     // `web-3` runs this service too, so a turn in it shows that the server no longer waits for `web-3` to reconnect.
-    fleet.installation.run("rollback shop/env --to 1");
+    fleet.installation.run("rollback shop/env --to 1 --detach");
     fleet.wait_for_state("shop/env", "web-1", "done").await;
     assert_eq!(fleet.steps("shop"), changes(&["web-1"]));
     assert_eq!(fleet.steps("api"), NO_STEPS);

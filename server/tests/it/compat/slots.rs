@@ -55,7 +55,7 @@ impl Fleet {
     fn push_page(&self, service: &str, page: &str) {
         fs::create_dir(self.installation.path(service)).unwrap();
         fs::write(self.installation.path(service).join("page"), page).unwrap();
-        self.installation.run(&format!("push {service} --name {service}/app"));
+        self.installation.run(&format!("push {service} --name {service}/app --detach"));
     }
 
     fn assert_live(&self, machines: [&str; 2], file: &str, content: &str) {
@@ -125,7 +125,7 @@ async fn open_and_continue(installation: Installation, is_restored: bool) {
 async fn wait_for_absent_holders(installation: Installation) {
     let fleet = Fleet::start(installation).await;
     for (service, holder) in [("api", "web-3"), ("mail", "web-4")] {
-        fleet.installation.run(&format!("restart {service}"));
+        fleet.installation.run(&format!("restart {service} --detach"));
         fleet.wait_for_status(service, &format!("hold {holder}")).await;
         assert_eq!(fleet.steps(service), NO_STEPS);
     }

@@ -50,10 +50,9 @@ mod slow {
         ] {
             let headers: Vec<u8> = entries.iter().flat_map(Entry::header).collect();
             // Unlike `/names`, this route does not validate archives.
-            latest = site
-                .fleet
-                .replace(&latest, &[&directory::preamble(), &headers, &directory::TRAILER[..]].concat())
-                .await;
+            let archive = [&directory::preamble(), &headers, &directory::TRAILER[..]].concat();
+            let target = format!("{}?allow_kind_change=true", latest.id);
+            latest = site.fleet.put(&target, latest.version, &latest.filename, &archive).await;
             let rollout = site.fleet.wait_for_states(&latest, &[("web", Failed)]).await;
             assert!(rollout.machines[0].detail.contains(reason), "{rollout:?}");
             site.workspace.refuses("pull site copy", reason);

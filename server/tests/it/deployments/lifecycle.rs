@@ -113,7 +113,7 @@ mod slow {
         runs.retain(|run| run != "check invalid good");
         assert_eq!(runs, ["check crashing good", "reload crashing crashing", "reload good good"]);
 
-        assert_eq!(site.workspace.run("rollback site --wait 1m"), "site v4: 1 of 1 machine done\n");
+        assert_eq!(site.workspace.run("rollback site --yes"), "site v4: 1 of 1 machine done\n");
         assert_eq!((site.take_hook_runs(), site.live_page()), (vec![], "good".to_owned()));
         eventually("only the release that was linked is kept", async || site.releases() == ["v1", "v3"]).await;
     }

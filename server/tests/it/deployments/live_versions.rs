@@ -38,7 +38,7 @@ pub(crate) async fn live_versions_outlast_retention_and_restarts(writer: &mut Fl
     writer.server.restart();
     // More than the roster keeps results for.
     for number in 3..=20 {
-        push(&format!("bad {number}"), "");
+        push(&format!("bad {number}"), " --detach");
     }
     let reading = Workspace::new(reader.unwrap_or(writer));
     let report = async || reading.expect(1, "status site").stdout;
@@ -59,7 +59,8 @@ pub(crate) async fn live_versions_outlast_retention_and_restarts(writer: &mut Fl
     eventually_eq(outcomes, [[0, 1, 1], [1, 0, 1], [2, 0, 0]].map(Some)).await;
 
     push("good 21", " --wait 1m --min 1");
-    assert_eq!(reading.run("rollback site"), "site v22: published the content of v2\n");
+    let rollback = reading.expect(0, "rollback site --yes --detach").stderr;
+    assert!(rollback.contains("site v22: published the content of v2\n"), "{rollback}");
     eventually("the rollback is live", async || workspace.read("web/live/page") == "good 2").await;
 
     workspace.run("machines forget spare");
@@ -128,6 +129,10 @@ mod slow {
             lines[3].starts_with("  web-3         skipped  deploys a name that has not been published"),
             "{report}"
         );
-        assert_eq!((lines.len(), &report), (4, &workspace.expect(1, "status site").stdout));
+        let status = workspace.expect(1, "status site").stdout;
+        assert!(
+            lines.len() == 4 && status.starts_with("site: no check on 2 of 2") && status.ends_with(&report),
+            "{status}"
+        );
     }
 }

@@ -142,7 +142,7 @@ mod slow {
         push("TEXT = 'regression'", 0);
         upload(&machines, "5", "regression 0 1 2 3 4 5").await;
 
-        workspace.run("rollback app --wait 1m");
+        workspace.run("rollback app --yes");
         upload(&machines, "6", "two 0 1 2 3 4 5 6").await;
         for machine in &machines {
             assert_eq!(workspace.read(&format!("{}/reloads", machine.name)), "1\n2\n4\n5\n");

@@ -30,7 +30,7 @@ impl Site {
 
     async fn push(&self, content: &str) {
         self.workspace.write("site", content);
-        self.workspace.run("push site");
+        self.workspace.run("push site --detach");
         wait_for_content(&self.workspace.path("live"), content).await;
     }
 
@@ -83,7 +83,7 @@ mod slow {
             production.fleet.get::<Vec<FileOut>>("/names").await[0].version == 3
         })
         .await;
-        production.workspace.run("rollback site --to 2");
+        production.workspace.run("rollback site --to 2 --detach");
         wait_for_content(&production.workspace.path("live"), "fix").await;
 
         production.workspace.run("rm site");

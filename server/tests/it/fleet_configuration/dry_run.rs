@@ -101,7 +101,7 @@ mod slow {
         assert_eq!(operator.preview(&text), ["adds service shop (alice/shop) on 1 machine: web"]);
         operator.push_configuration(0);
         operator.push("shop", "one", " --wait 1m", 0);
-        operator.push("env", "one", "", 0);
+        operator.push("env", "one", " --detach", 0);
         operator.take_reloads();
 
         let group = format!("group = {}\npath", rustix::process::getegid().as_raw());
@@ -123,7 +123,7 @@ mod slow {
             assert_eq!(operator.preview(&text), ["changes no service"]);
         }
 
-        operator.push("shop", "two", "", 0);
+        operator.push("shop", "two", " --detach", 0);
         let added = operator.preview(&text.replace("\nremoved = true", ""));
         assert_eq!(added, ["adds service shop (alice/shop) on 1 machine: web"]);
         operator.push_configuration(0);
@@ -163,7 +163,7 @@ mod slow {
         assert_eq!(workspace.json::<Value>("push fleet --dry-run")["fleet"], expected);
 
         // A script gets the same result for the same archive.
-        workspace.run("push fleet --name copy");
+        workspace.run("push fleet --name copy --detach");
         let archive = fleet.get_response("/names/copy").await.bytes().await.unwrap();
         let response = fleet.request(Method::PUT, "/names/fleet?dry_run=true").body(archive).send().await.unwrap();
         assert_eq!(response.json::<Value>().await.unwrap()["fleet"], expected);

@@ -109,8 +109,8 @@ async fn misplaced_file_is_refused_at_a_push_but_does_not_stop_a_new_machine() {
         workspace.write(&format!("fleet/{name}"), workspace.read("fleet/shop.toml"));
     }
     // Until a machine follows the name, the server does not know that it is a fleet configuration.
-    workspace.run("push fleet");
-    operator.push("shop", "one", "", 0);
+    workspace.run("push fleet --detach");
+    operator.push("shop", "one", " --detach", 0);
 
     let machine = Operator::machine(&fleet, "web", &[]).await;
     operator.wait_for_page("web/shop", "one").await;
@@ -191,7 +191,7 @@ mod slow {
             Operator::machine(&fleet, "web-1", &["--export", export.to_str().unwrap(), "--content", "shop"]).await;
         // Both precede their deployments: the machine exports one, and has not opened the other.
         operator.push("shop", "one", " --wait 1m", 0);
-        operator.push("key", "bad", " --readers host=web-1", 0);
+        operator.push("key", "bad", " --readers host=web-1 --detach", 0);
         operator.define("shop", &["web-1"], "health", "after = 'alice/key'");
         operator.define("key", &["web-1"], "health", "");
         operator.push_configuration(0);
@@ -199,7 +199,7 @@ mod slow {
         operator.workspace.run("status shop --wait 1m");
         assert_eq!(operator.workspace.read("web-1/key/page"), "bad");
         operator.workspace.run("policy shop --stages 1 --soak 200ms");
-        operator.push("shop", "two", "", 0);
+        operator.push("shop", "two", " --detach", 0);
         operator.wait_for_output("status shop", "waiting until the latest push of alice/key is live").await;
         assert_eq!(operator.workspace.read("web-1/shop/page"), "one");
 
@@ -258,7 +258,7 @@ mod slow {
         operator.push_configuration(0);
         operator.push("shop", "one", " --wait 1m", 0);
         operator.workspace.write("key/large", random_bytes(1, 512 << 10));
-        operator.push("key", "public", "", 0);
+        operator.push("key", "public", " --detach", 0);
         operator.define("key", &["web-1"], "health", "");
         operator.push_configuration(0);
         assert_eq!(operator.take_reloads(), ["web-1 shop one", "web-1 key public"]);
@@ -270,8 +270,8 @@ mod slow {
         let operator = Operator::new(&fleet);
         operator.define("shop", &["web-1"], "health", "after = 'alice/key'");
         operator.define("key", &["web-1"], "health", "");
-        operator.workspace.run("push fleet");
-        operator.push("shop", "one", "", 0);
+        operator.workspace.run("push fleet --detach");
+        operator.push("shop", "one", " --detach", 0);
         let dir = fleet.enrol(&["--label", "host=web-1"]);
         let args = format!("peer --once --port 0 --config-from alice/fleet --data-dir {}", dir.path().display());
         assert!(operator.workspace.expect(1, &args).stderr.contains("alice/shop: after: alice/key is not live"));

@@ -51,11 +51,11 @@ mod slow {
         operator.edit_shop("alice/shop", "alice/store");
         assert!(operator.push_configuration(1).contains("it has not been published"));
 
-        operator.push("store", "bad", "", 0);
+        operator.push("store", "bad", " --detach", 0);
         assert!(operator.push_configuration(1).contains("alice/store fails in place of another deployment"));
         assert_eq!(operator.workspace.read("web-1/shop/page"), "two");
 
-        operator.push("store", "three", "", 0);
+        operator.push("store", "three", " --detach", 0);
         operator.push_configuration(0);
         assert_eq!(operator.workspace.read("web-1/shop/page"), "three");
     }
@@ -65,7 +65,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let (operator, _web) = serve_shop(&fleet).await;
         operator.workspace.run("policy shop --stages 1,pause,100% --soak 100ms");
-        operator.push("shop", "two", "", 0);
+        operator.push("shop", "two", " --detach", 0);
         operator.wait_for_output("status shop", "paused").await;
         operator.define("shop", &["web-1"], "helth", "");
         assert!(operator.push_configuration(1).contains("alice/shop has become unhealthy"));

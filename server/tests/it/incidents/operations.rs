@@ -47,7 +47,7 @@ pub(crate) async fn each_request_is_awaited_and_keeps_its_outcome(fleet: &mut Fl
 
     let both = [(); 2].map(|()| shop.workspace.command("rollback code").spawn().unwrap());
     for outcome in both.map(|child| Outcome::from(child.wait_with_output().unwrap())) {
-        assert!(outcome.status == Some(0) && outcome.stderr.contains("v2 to v1 \"first-commit\""), "{outcome:?}");
+        assert!(outcome.status == Some(0) && outcome.stderr.contains(" v1 \"first-commit\""), "{outcome:?}");
     }
     shop.expect(0, "status code", "v3 \"first-commit\"");
     let message = receiver.expect(&[NotifyEvent::Promoted, NotifyEvent::Operation]).await.text;

@@ -55,7 +55,7 @@ mod slow {
         operator.workspace.expect(1, "rollback shop --wait 1m");
 
         assert_printed(&operator.enter(&hold), &confirmation.replace("admin", "alice"));
-        operator.workspace.run("status shop --wait 1m");
+        operator.workspace.run("status shop --version 3 --wait 1m");
         fs::remove_file(operator.workspace.path("web-1/broken")).unwrap();
         operator.enter(&unhold);
         operator.workspace.run("status --service shop --wait 1m");

@@ -219,8 +219,8 @@ mod slow {
         shop.push("shop.key", "key", "shop.key --wait 2m", 0);
         assert_eq!(shop.take_restarts(), [1; 4], "another name");
 
-        shop.push("shop/page", "two", "shop", 0);
-        shop.push("shop.env", "blue", "shop.env", 0);
+        shop.push("shop/page", "two", "shop --detach", 0);
+        shop.push("shop.env", "blue", "shop.env --detach", 0);
         shop.restart_peer_in_soak("two").await;
         shop.workspace.run("status --wait 3m");
         assert_eq!(shop.take_restarts(), [2; 4], "two names, and a restart of a peer");

@@ -23,9 +23,9 @@ use crate::support::app::assert_problem;
 /// Publishes `app`, with a policy under which a rollout stays open, and deploys it on one machine.
 fn staged_app(fleet: &Fleet, workspace: &Workspace) -> (FileOut, Node) {
     workspace.write("app", "good");
-    let file = workspace.json("push app");
+    let file: FileOut = workspace.json("push app");
     let machine = fleet.peer("web", &["--deploy", &format!("alice/app={}", workspace.path("live").display())]);
-    workspace.run("status app --wait 1m");
+    workspace.run(&format!("status {} --wait 1m", file.id));
     workspace.run("policy app --stages pause,100%");
     (file, machine)
 }
@@ -89,13 +89,13 @@ pub(crate) async fn retry_leaves_later_changes_alone(fleet: &Fleet) {
     let outcome = lose_response(fleet.port, &workspace, "push mine --name app", &["rollout abort app"]);
     assert!(outcome.status == Some(1) && !outcome.stderr.contains("follow it"), "{outcome:?}");
     // The later rollout has the same content.
-    let meanwhile = ["rollout abort app", "push mine --name app"];
+    let meanwhile = ["rollout abort app", "push mine --name app --detach"];
     let outcome = lose_response(fleet.port, &workspace, "push mine --name app --wait 1m", &meanwhile);
     assert!(outcome.status == Some(1) && outcome.stdout.contains("alice aborted it"), "{outcome:?}");
     for (args, status) in
-        [("push mine --name app --wait 1m", 4), ("promote mine app --wait 1m", 4), ("rollback app", 0)]
+        [("push mine --name app --wait 1m", 4), ("promote mine app --wait 1m", 4), ("rollback app --detach", 0)]
     {
-        let outcome = lose_response(fleet.port, &workspace, args, &["push later --name app"]);
+        let outcome = lose_response(fleet.port, &workspace, args, &["push later --name app --detach"]);
         assert_eq!(outcome.status, Some(status), "{outcome:?}");
         let (state, content) = stages(fleet, &app).await;
         assert!(state != StagesState::Superseded && content == hash("later"), "{args}: {state:?}");

@@ -114,7 +114,7 @@ mod slow {
         run(&admin, 0, "status ci/site --version v3 --wait");
         assert_eq!(workspace.read("live"), "one");
         assert_eq!(run(&admin, 0, "pull ci/site - --version v2"), "two");
-        assert_eq!(run(&admin, 0, "history ci/site").lines().count(), 4);
+        assert_eq!(run(&admin, 0, "history ci/site").lines().take_while(|it| !it.is_empty()).count(), 4);
 
         run(&other, 2, "rm ci/site");
         run(&other, 1, "rm site --user ci");

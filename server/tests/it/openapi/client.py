@@ -38,7 +38,7 @@ def main(url: str) -> None:
     status = machines_rollout.sync(published.id, client=client)
     assert (status.version, status.size_bytes) == (1, len(CONTENT)), status
 
-    candidate = names_publish.sync("site", client=client, body=content())
+    candidate = names_publish.sync("site", client=client, body=content(), allow_kind_change=True)
     assert isinstance(candidate, models.CandidateOut), candidate
     assert candidate.stages.version == 2, candidate
 

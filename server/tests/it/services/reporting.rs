@@ -117,8 +117,8 @@ mod slow {
         assert!(site.workspace.run("status code").starts_with("code v1: no longer deployed on any machine\n"));
         site.workspace.expect(3, "status code --min 1");
 
-        site.push("env", "red", " --wait 1s", 3);
-        site.push("env", "blue", " --wait 1s", 3);
+        site.push("env", "red", "", 1);
+        site.push("env", "blue", "", 1);
         site.workspace.expect(1, "status env");
         site.workspace.expect(1, "status");
     }

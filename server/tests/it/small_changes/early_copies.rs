@@ -34,7 +34,7 @@ async fn wait_for_copy(peer: &Node, dir: &Path, len: usize) -> Metadata {
 /// Pushes `site` to a held machine, which downloads it and does not unpack it.
 fn push_held(workspace: &Workspace, flags: &str) {
     workspace.run("machines hold web");
-    workspace.run(&format!("push site{flags}"));
+    workspace.run(&format!("push site{flags} --detach"));
 }
 
 fn unhold(workspace: &Workspace) {
@@ -77,7 +77,7 @@ mod slow {
         workspace.run("machines hold web");
         for (seed, len) in [(2, LARGE + 1), (3, LARGE + 2)] {
             workspace.write("site/new", random_bytes(seed, len));
-            workspace.run("push site");
+            workspace.run("push site --detach");
             wait_for_copy(&peer, &workspace.path(""), len).await;
         }
         unhold(&workspace);
@@ -93,7 +93,7 @@ mod slow {
         let workspace = Workspace::new(&fleet);
         let mut peer = deploying_peer(&fleet, &workspace, &["--download-limit=1MiB"]).await;
         workspace.write("site/large", random_bytes(1, 3 * LARGE));
-        workspace.run("push site");
+        workspace.run("push site --detach");
         wait_for_copy(&peer, &workspace.path(""), 3 * LARGE).await;
         let partial = peer.dir().join("contents/partial");
         let checkpoint = || {

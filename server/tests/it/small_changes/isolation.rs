@@ -133,7 +133,7 @@ impl Run {
 
     /// Runs a command that publishes the source, perhaps kills the peer, and waits for the result.
     async fn publish(&mut self, command: &str, status: i32) {
-        self.workspace.run(command);
+        self.workspace.run(&format!("{command} --detach"));
         self.latest = archive(&self.workspace.path("site"));
         self.perhaps_kill().await;
         let has_ended = async || self.workspace.command("status site").output().unwrap().status.code() == Some(status);
@@ -174,7 +174,7 @@ impl Run {
                 let tried = self.workspace.path(&format!("tried-{}", self.rng.any()));
                 self.edit_source("reload", Some(&format!("touch {}", tried.display())));
                 self.workspace.run("policy site --soak 1h");
-                self.workspace.run("push site");
+                self.workspace.run("push site --detach");
                 eventually("the candidate has run", async || tried.exists()).await;
                 self.workspace.run("rollout abort site");
                 self.perhaps_kill().await;

@@ -72,7 +72,7 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
             edit(&workspace, edits.draw(&mut rng), &mut rng);
         }
         if push % 6 == 5 {
-            let running = workspace.command("push site --retry-for 1m").spawn().unwrap();
+            let running = workspace.command("push site --retry-for 1m --detach").spawn().unwrap();
             tokio::time::sleep(rng.duration(Duration::ZERO, Duration::from_millis(300))).await;
             let victim = if push % 12 == 5 { &mut fleet.server } else { &mut peer };
             victim.kill();

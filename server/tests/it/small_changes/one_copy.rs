@@ -218,7 +218,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let workspace = Workspace::new(&fleet);
         workspace.write("site/large", random_bytes(1, LARGE));
-        workspace.run("push site");
+        workspace.run("push site --detach");
         let mut peer = linking_peer(&fleet, &workspace, &["--download-limit=3MiB"]).await;
         let placed = || files_in(&workspace.path(".live.blobs"));
         eventually("half has arrived", async || placed().values().any(|(_, bytes)| *bytes > 5 * MIB)).await;
@@ -275,7 +275,7 @@ mod slow {
         let mut peer = linking_peer(&fleet, &workspace, &[]).await;
         workspace.run("machines hold web");
         workspace.write("site/large", random_bytes(1, LARGE));
-        workspace.run("push site");
+        workspace.run("push site --detach");
         let layout =
             directory::layered_path(&peer.dir().join("contents"), hash_of(&workspace)).join(directory::LAYOUT_FILE);
         eventually("the blob is stored", async || layout.exists()).await;
@@ -338,7 +338,7 @@ mod slow {
         let opened = File::open(workspace.path("live/large/a")).unwrap();
         workspace.run("policy site --soak 1h");
         workspace.write("site/bad", "");
-        workspace.run("push site");
+        workspace.run("push site --detach");
         eventually("the candidate has written", async || workspace.read("loaded").ends_with("\n10\n")).await;
         workspace.run("rollout abort site");
         eventually("the machine has reverted", async || workspace.read("loaded").ends_with("\n10\n10\n")).await;

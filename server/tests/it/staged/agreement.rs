@@ -209,7 +209,7 @@ mod slow {
         web.workspace.expect(1, "status site");
 
         web.workspace.run("machines hold web-1");
-        web.workspace.run("status site --wait 1m");
+        web.workspace.run("status site --version 2 --wait 1m");
         wait_for(0).await;
         fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
         web.push("newer", " --wait 1m", 0);
@@ -242,8 +242,9 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start(&fleet, 1, "1m", "").await;
         let _storing = fleet.peers(2).await;
+        web.workspace.expect(1, "push site --name typo --wait 1m");
         let headline = || {
-            let report = web.workspace.run("push site --name typo --wait 1m");
+            let report = web.workspace.run("push site --name typo --min 100%");
             report.lines().find(|line| line.starts_with("typo v1:") && line.contains("machine")).unwrap().to_owned()
         };
         let stored = headline();

@@ -178,7 +178,9 @@ mod slow {
         web.workspace.run("rollback site --wait 1m");
         assert_eq!(web.pages(), ["urgent"; 2]);
         web.wait_for_state(&fleet, StagesState::Superseded).await;
-        web.workspace.run("rollback site --wait 1m");
+        let repeated = web.workspace.expect(0, "rollback site").stderr;
+        assert_eq!(web.pages(), ["urgent"; 2]);
+        web.workspace.run(crate::hints::hint(&repeated, "rollback").strip_prefix("grapevine ").unwrap());
         assert_eq!(web.pages(), ["good"; 2]);
 
         web.workspace.run("policy site --clear");

@@ -42,7 +42,7 @@ pub(crate) async fn machines_return_a_newer_policy(
     eventually("the policy is back", async || web.workspace.run("policy site") == policy).await;
     let is_recovered = async || {
         fleet.post("/recover").await;
-        Outcome::from(web.workspace.command("status site").output().unwrap()).stdout.starts_with("site v2: 2 of 2")
+        Outcome::from(web.workspace.command("status site").output().unwrap()).stdout.contains("site v2: 2 of 2")
     };
     eventually("the version is back", is_recovered).await;
     web.take_reloads();
@@ -69,7 +69,7 @@ pub(crate) async fn other_host_finishes_the_rollout(first: &mut Fleet, second: &
     first.server.kill();
     fs::remove_file(web.workspace.path("hold")).unwrap();
     let status = Workspace::new(second).run("status site --wait 1m");
-    assert!(status.starts_with("site v2: 2 of 2 machines done"), "{status}");
+    assert!(status.contains("site v2: 2 of 2 machines done"), "{status}");
     assert_eq!(web.take_reloads(), ["web-1 new", "web-2 new"]);
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn machine_counts_as_a_holder_after_a_restore(
     fleet.server.stop();
     fleet.server.restart();
     fleet.wait_for_machine("web-1", MachineState::Online).await;
-    web.workspace.run("status site --wait 1m");
+    web.workspace.run("status site --version 1 --wait 1m");
     linger().await;
     web.push("new", " --wait 1m --min 1", 0);
 
@@ -95,7 +95,7 @@ pub(crate) async fn machine_counts_as_a_holder_after_a_restore(
     web.workspace.write("site/page", "newer");
     let is_staged = async || {
         fleet.post("/recover").await;
-        web.workspace.command("push site").output().unwrap().status.success()
+        web.workspace.command("push site --detach").output().unwrap().status.success()
     };
     eventually("the server accepts a push", is_staged).await;
     let is_blocked = |stages: &StagesOut| stages.blocked.as_ref().is_some_and(|wait| wait.machines == ["web-2"]);
@@ -188,7 +188,7 @@ mod slow {
         let paused = web.wait_for_state(&fleet, StagesState::Paused).await;
         assert_eq!(paused.reason.as_deref(), Some("no server was running"));
         web.workspace.run("rollout resume site");
-        assert_eq!(web.workspace.run("status site --wait 1m").lines().next(), Some("site v2: 2 of 2 machines done"));
+        assert!(web.workspace.run("status site --wait 1m").contains("\nsite v2: 2 of 2 machines done\n"));
         assert_eq!(web.take_reloads(), ["web-1 new", "web-1 good", "web-1 new", "web-2 new"]);
     }
 
@@ -210,7 +210,7 @@ mod slow {
         restore(&mut fleet, "before");
         web.wait_for_pages(&["good", "good"]).await;
 
-        web.push("new 2", " --retry-for 1m", 0);
+        web.push("new 2", " --retry-for 1m --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.run(&format!("backup during --data-dir {data}"));
         restore(&mut fleet, "during");

@@ -293,7 +293,7 @@ mod slow {
         web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         assert_eq!(web.pages(), ["new", "good"]);
-        web.push("good", " --readers role=db,tier=gold", 0);
+        web.push("good", " --readers role=db,tier=gold --detach", 0);
         web.wait_for_pages(&["good", "good"]).await;
     }
 }

@@ -49,7 +49,7 @@ mod slow {
 
         web.workspace.write("sick-web-1", "");
         let report = web.workspace.expect(1, "status site --wait 1m").stdout;
-        assert!(report.starts_with("site: stage 2 of 3: web-1 failed: health: connection refused"), "{report}");
+        assert!(report.contains("\nsite: stage 2 of 3: web-1 failed: health: connection refused"), "{report}");
         assert_eq!(web.take_reloads(), ["web-1 good"]);
     }
 

@@ -167,7 +167,7 @@ mod slow {
     async fn every_way_back_restarts_one_machine_at_a_time_and_causes_no_failed_request() {
         let fleet = Fleet::cluster(0, &[]);
         let mut site = Site::start::<3>(&fleet, "--stages 2,pause --soak 0").await;
-        site.push("two", "", 0);
+        site.push("two", " --detach", 0);
         site.wait_for_pause().await;
         assert_eq!(site.take_restarts(), (2, 1));
         site.workspace.run("policy site --stages 1");
@@ -181,11 +181,11 @@ mod slow {
         assert_eq!(site.take_restarts(), (3, 1), "a rollback");
 
         site.workspace.run("policy site --stages 100%,pause");
-        site.push("four", "", 0);
+        site.push("four", " --detach", 0);
         site.wait_for_pause().await;
         site.peers[0].stop();
         site.workspace.run("rollout resume site");
-        assert!(site.workspace.run("status site --wait 2m").starts_with("site v4: 2 of 2 machines done"), "a scale-in");
+        assert!(site.workspace.run("status site --wait 2m").contains("site v4: 2 of 2 machines done"), "a scale-in");
         assert!(site.finish().await.is_superset(&["one", "two", "three", "late"].map(str::to_owned).into()));
     }
 
@@ -205,9 +205,9 @@ mod slow {
         }
         site.workspace.run("policy key --stages 1 --soak 500ms");
         site.workspace.write("key", "second");
-        site.workspace.run("push key");
+        site.workspace.run("push key --detach");
         site.push("two", " --wait 2m", 0);
-        assert!(site.workspace.run("status key --wait 2m").starts_with("key v2: 3 of 3 machines done"));
+        assert!(site.workspace.run("status key --wait 2m").contains("key v2: 3 of 3 machines done"));
         assert_eq!(site.take_restarts().0, 9);
         assert!(site.finish().await.contains("two"));
     }

@@ -109,7 +109,8 @@ impl Schedule {
 
     fn push(&mut self, page: &str, flags: &str) {
         self.web.workspace.write("site/page", page);
-        let outcome = self.run(&format!("push site --json{flags}"));
+        let detach = if flags.contains("--wait") { "" } else { " --detach" };
+        let outcome = self.run(&format!("push site --json{flags}{detach}"));
         if outcome.status == Some(0) && flags.contains("--wait") {
             self.assert_everywhere(page);
         }

@@ -28,7 +28,7 @@ pub(crate) async fn broken_machine_counts_until_it_is_held_or_forgotten(fleet: F
     assert_eq!(web.last_good(), Some(1));
     web.machines[1].stop();
     web.workspace.run("machines forget web-2");
-    assert!(web.workspace.run("rollback site").contains("published the content of v2"));
+    assert!(web.workspace.expect(0, "rollback site").stderr.contains("published the content of v2"));
 }
 
 mod slow {
@@ -53,9 +53,9 @@ mod slow {
         web.machines[1].process().wait_for_log("is healthy again");
         web.workspace.run("machines unhold web-2");
         web.workspace.run("status site --wait 1m");
-        let outcome = web.workspace.expect(0, "rollback site");
-        assert!(outcome.stdout.contains("the content of v1"), "{outcome:?}");
-        assert!(outcome.stderr.contains("skipping v2, which failed on 1 machine"), "{outcome:?}");
+        let refusal = web.workspace.expect(2, "rollback site").stderr;
+        assert!(refusal.contains("skipping v2, which was unhealthy on 1 machine"), "{refusal}");
+        assert!(refusal.contains("`grapevine rollback site --to 1`"), "{refusal}");
     }
 
     #[tokio::test]
@@ -81,12 +81,12 @@ mod slow {
         web.workspace
             .refuses("promote site prod", "site v2 failed on 1 machine; to promote it anyway, pass --version 2");
         web.push("fixed", " --wait 1m", 0);
-        web.workspace.run("promote site prod");
+        web.workspace.run("promote site prod --detach");
         web.workspace.run("policy site --stages 1,pause --soak 0");
         web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.workspace.refuses("promote site prod", "a rollout is replacing site v3");
-        web.workspace.run("promote site prod --version 2");
+        web.workspace.run("promote site prod --version 2 --detach");
     }
 
     #[tokio::test]

@@ -145,7 +145,8 @@ mod slow {
         web.workspace.write("migrated", "");
         let report = web.workspace.expect(1, "rollback site --wait 1m").stdout;
         assert!(
-            report.contains("1 failed, 2 waiting") && report.contains("run `grapevine rollback site --from 3`"),
+            report.contains("1 failed, 2 waiting")
+                && report.contains("push a fix, or if only that machine is at fault"),
             "{report}"
         );
         assert_eq!(web.take_reloads().len(), 2, "one machine tries the version, and reverts");
@@ -243,7 +244,7 @@ mod slow {
     async fn held_machine_changes_nothing_blocks_nothing_and_catches_up() {
         let mut fleet = Fleet::cluster(0, &[]);
         let mut web = Web::start(&fleet, 2, "1m", "--soak 0").await;
-        assert_eq!(web.workspace.run("machines hold web-1 -m debugging"), "web-1: held: debugging\n");
+        assert_eq!(web.workspace.run("machines hold web-1 -m debugging"), "web-1: held by alice: debugging\n");
         let report = web.push("new", " --wait 1m", 0).stdout;
         for report in [report, web.workspace.run("status site"), web.workspace.run("ls"), web.workspace.run("machines")]
         {
@@ -277,7 +278,7 @@ mod slow {
         web.machines[0].process().wait_for_log("is unhealthy");
         web.workspace.run("rollout abort site");
         let report = web.workspace.expect(1, "status site --wait 1m").stdout;
-        assert!(report.contains("not changing web-1 (held)"), "{report}");
+        assert!(report.contains("not changing web-1 (held by alice)"), "{report}");
         assert_eq!(web.pages(), ["new", "good"]);
         fs::remove_file(web.workspace.path("sick-web-1")).unwrap();
         web.workspace.run("machines unhold web-1");

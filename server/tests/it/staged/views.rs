@@ -68,7 +68,7 @@ mod slow {
         web.wait_for_state(&fleet, StagesState::Paused).await;
         web.machines[0].kill();
         let outcome = web.workspace.expect(3, "rollback site --wait 2s");
-        assert!(outcome.stderr.contains("not yet reverted to v1: web-1"), "{outcome:?}");
+        assert!(outcome.stdout.contains("web-1  offline") && outcome.stdout.contains("(on v2)"), "{outcome:?}");
         web.machines[0].restart();
         web.workspace.run("rollback site --to 1 --wait 1m");
         assert_eq!(web.pages(), ["good"; 2]);

@@ -139,7 +139,7 @@ mod slow {
         app.workspace.write("small/page", "small");
         app.push_interrupted("", Interruption::Pause(SENT), || {
             wait_for_prefetch(&[&reader]);
-            app.workspace.run("push small --name app --readers role=vault");
+            app.workspace.run("push small --name app --readers role=vault --detach");
             wait_for_clean_up(&reader);
         });
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::wire::deploy_status::VersionOut;
-use crate::wire::operation::{Operation, OperationId, OperationKind};
+use crate::wire::operation::{Operation, OperationId, OperationKind, OperationOutcome};
 use crate::wire::releases::Origin;
 use crate::wire::rollback::{Further, RollbackAction, RollbackPlan, SkippedVersion};
 
@@ -163,10 +163,16 @@ impl Facts<'_> {
         self.join(OperationKind::Rollback, RollbackPlan { from, to, ..self.with_further(RollbackAction::Join) })
     }
 
-    /// Without an operation, as when no machine deploys the name, nothing is left to do.
+    /// The operation may be missing, or another member of its set may have superseded it. The machines then say whether
+    /// anything is left to do.
     fn join(&self, kind: OperationKind, plan: RollbackPlan) -> RollbackPlan {
-        match self.latest_operation(kind) {
+        let is_deployed = self.history.iter().any(|it| it.outcome.is_some());
+        let counts = self.history.first().and_then(|it| it.file.rollout);
+        let is_unfinished = is_deployed && counts.is_some_and(|it| it.done < it.expected);
+
+        match self.latest_operation(kind).filter(|it| it.outcome != OperationOutcome::Superseded) {
             Some(operation) if operation.needs_retry() => self.blank(RollbackAction::Publish),
+            None if is_unfinished => self.blank(RollbackAction::Publish),
             operation => RollbackPlan {
                 action: RollbackAction::Join,
                 operation: operation.and_then(|it| it.id),

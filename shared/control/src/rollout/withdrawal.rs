@@ -21,11 +21,13 @@ impl Trail<'_> {
         self.published().filter_map(last).max().max(retained)
     }
 
-    /// Returns whether the `rollback` with this version has not failed. A retry is a later operation with the same version.
+    /// Returns whether the `rollback` with this version has worked, or still may. A retry is a later operation with the same
+    /// version, so the failure of a needless one changes nothing.
     pub fn stands(&self, rollback: u64) -> bool {
-        let mut attempts =
+        let attempts =
             self.published().filter(|(it, own)| it.kind == OperationKind::Rollback && own.version == rollback);
-        attempts.next().is_none_or(|(latest, _)| !latest.needs_retry())
+        let mut attempts = attempts.map(|(it, _)| it);
+        attempts.next().is_none_or(|latest| !latest.needs_retry()) || attempts.any(Operation::has_worked)
     }
 
     fn published(&self) -> impl Iterator<Item = (&Operation, &Subject)> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use shared::ids::{PeerId, Version};
 
@@ -120,15 +121,25 @@ struct StoredMessages {
     /// Grapevine 0.6.0 and 0.7.0 store some events here, each with its position among all messages.
     #[serde(default)]
     more_messages: Vec<(usize, Notification)>,
+    /// The same for the event `operation`. Among the others, it would keep a host of 0.7.0 from reading any.
+    #[serde(default)]
+    operations: Vec<(usize, Notification)>,
 }
 
 fn store_messages<S: Serializer>(messages: &VecDeque<Notification>, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map([("messages", messages)])
+    let (operations, others): (Vec<_>, Vec<_>) =
+        messages.iter().enumerate().partition(|(_, it)| it.event == NotifyEvent::Operation);
+    let others: Vec<_> = others.into_iter().map(|(_, message)| message).collect();
+
+    let mut lists = serializer.serialize_map(None)?;
+    lists.serialize_entry("messages", &others)?;
+    lists.serialize_entry("operations", &operations)?;
+    lists.end()
 }
 
 fn load_messages<'de, D: Deserializer<'de>>(deserializer: D) -> Result<VecDeque<Notification>, D::Error> {
-    let StoredMessages { mut messages, more_messages } = StoredMessages::deserialize(deserializer)?;
-    for (position, message) in more_messages {
+    let StoredMessages { mut messages, more_messages, operations } = StoredMessages::deserialize(deserializer)?;
+    for (position, message) in more_messages.into_iter().chain(operations) {
         messages.insert(position.min(messages.len()), message);
     }
     Ok(messages)

@@ -190,6 +190,11 @@ impl Operation {
         self.outcome == OperationOutcome::Failed && self.state != OperationState::Recovered
     }
 
+    /// Returns whether every machine has made its change, even if only after a failure.
+    pub fn has_worked(&self) -> bool {
+        matches!(self.state, OperationState::Finished | OperationState::Recovered)
+    }
+
     pub fn level(&self) -> VerdictLevel {
         match self.state {
             OperationState::Failed | OperationState::Aborted => VerdictLevel::Error,
@@ -230,10 +235,14 @@ impl Operation {
         let visible: Vec<_> = self.artifacts().filter(|it| may_see(&it.name)).cloned().collect();
         if visible.is_empty() && self.subject.is_some() {
             self.user = None;
-            self.message = None;
             self.reason = None;
-            self.halt = None;
             self.policy = None;
+        }
+
+        // A halt's remedy names any member, and a rollback has the message of any member's content.
+        if visible.len() < self.artifacts().count() {
+            self.halt = None;
+            self.message.take_if(|_| visible.is_empty() || self.kind == OperationKind::Rollback);
         }
         self.set_artifacts(visible);
     }

@@ -129,7 +129,7 @@ impl Record {
                 return;
             }
             self.operation = Operation { now: self.operation.now, ..found.operation };
-        } else if matches!(found.operation.state, OperationState::Finished | OperationState::Recovered) {
+        } else if found.operation.has_worked() {
             self.operation.state = OperationState::Recovered;
         }
 

@@ -34,6 +34,9 @@ use crate::{AppState, rollout_view};
 /// How often a wait looks for an abort, for the end of its reverts, and for another host's decision.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Number of records to read at once when the first ones were mostly hidden from the caller.
+const MAX_BATCH: u32 = 1000;
+
 /// Query parameters for listing operations.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -83,9 +86,11 @@ pub(crate) async fn list(
     let access = Access::new(&state, &rights);
 
     let mut records = Vec::new();
+    let mut batch_size = limit + 1;
     while records.len() <= limit as usize {
-        let batch = state.store.operations(topics.clone(), before, limit + 1).await?;
-        let is_last = batch.len() <= limit as usize;
+        let batch = state.store.operations(topics.clone(), before, batch_size).await?;
+        let is_last = batch.len() < batch_size as usize;
+        batch_size = MAX_BATCH;
         before = batch.last().and_then(|record| record.operation.id);
         records.extend(batch.into_iter().filter(|record| access.may_see(&record.operation)));
         if is_last {

@@ -111,7 +111,9 @@ pub(super) fn listing(
     listing.verdict.missing.retain(|name| rights.may_see_named(name));
     listing.facts.missing.clone_from(&listing.verdict.missing);
     if let Some(operation) = &mut listing.facts.operation {
-        operation.with.retain(|other| rights.may_see_named(&other.name));
+        // The caller may see the artifact itself through a share.
+        let own = operation.subject.as_ref().map(|it| it.name.clone());
+        operation.redact(|name| Some(name) == own.as_deref() || rights.may_see_named(name));
     }
     listing
 }

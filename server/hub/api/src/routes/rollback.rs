@@ -17,6 +17,7 @@ use grapevine_storage::store::operations::Topic;
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::Version;
+use shared::wire::condition::Condition;
 use shared::wire::names::RollbackIn;
 use utoipa::IntoParams;
 
@@ -83,6 +84,10 @@ pub(crate) async fn plan(
         _ => return Err(ApiError::Invalid("give only one of `from`, `operation` and `to`".to_owned())),
     };
 
+    // The catalogue may still lack the version that the machines run.
+    if state.hub.is_active(Condition::Restoring) {
+        return Err(ApiError::Restoring);
+    }
     publishing::wait_for_machines(&state).await;
     state.swarm.fleet().review_operations(&state.store).await;
 

@@ -50,12 +50,14 @@ impl Roster {
     /// Lets the hints about a version name its operation.
     pub(crate) fn set_watched<'a>(&mut self, operations: impl Iterator<Item = &'a Operation>) {
         let of_artifacts = |operation: &'a Operation| {
-            operation.artifacts().filter_map(|it| Some(((it.id.parse().ok()?, Version(it.version)), operation.id?)))
+            operation
+                .artifacts()
+                .filter_map(|it| Some(((it.id.parse().ok()?, Version(it.version)), (operation.id?, operation.kind))))
         };
         self.watched = operations.filter(|it| it.stage.is_none()).flat_map(of_artifacts).collect();
     }
 
-    pub(super) fn operation_of(&self, file: &FileId, version: Version) -> Option<OperationId> {
+    pub(super) fn operation_of(&self, file: &FileId, version: Version) -> Option<(OperationId, OperationKind)> {
         self.watched.get(&(file.clone(), version)).copied()
     }
 

@@ -10,6 +10,7 @@ use grapevine_control::rollout::gate::{Findings, Ledger};
 use grapevine_control::rollout::services::Services;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::halt::{Halt, HaltRemedy};
+use grapevine_control::wire::operation::OperationKind;
 use grapevine_control::wire::slot::{Change, Grant, Purpose, Slot};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{ENDLESS_MS, Hold, Need, PolicyRecord, TurnOrder};
@@ -208,9 +209,12 @@ impl Roster {
         let (_, waiting) = self.deploying(key, file).find(is_waiting)?;
         let latest = self.index.latest(file)?;
         let record = waiting.records.get(&key)?;
+        let (operation, kind) = self.operation_of(file, latest.version).unzip();
+
         let remedy = if record.is_configuration() {
             HaltRemedy::PushOrRollBack
-        } else if record.candidate().is_some() {
+        } else if record.candidate().is_some() || kind == Some(OperationKind::Rollback) {
+            // Undoing a rollback would lead to the release that it has left.
             HaltRemedy::PushOrHold
         } else if waiting.has_only(latest) {
             HaltRemedy::ReconfigureOrHold
@@ -219,7 +223,7 @@ impl Roster {
         };
 
         let FileUpdate { version, name, owner, .. } = &**latest;
-        let operation = self.operation_of(file, *version);
+
         let halt = Halt { version: version.0, operation, machine: failed.clone(), remedy, message: String::new() };
         let rollback = Hint::rollback(owner.as_ref().map_or("OWNER", UserId::as_str), name, halt.change());
         Some(Halt { message: halt.describe(rollback, Hint::client("machines hold").operand(failed)), ..halt })

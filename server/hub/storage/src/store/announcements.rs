@@ -1,6 +1,7 @@
 //! Stores what has been announced about each name, and the messages that have yet to be delivered, so that neither a restart
 //! nor another host repeats or loses one.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use grapevine_control::wire::notification::{Announced, Backlogs, Notification};
@@ -27,7 +28,7 @@ pub trait Announcer: Send + Sync {
 
     fn receiver_count(&self) -> usize;
 
-    /// Runs after a transaction that may have stored a message.
+    /// Runs after a transaction that has stored a message.
     fn committed(&self);
 }
 
@@ -84,28 +85,36 @@ impl StoreInner {
         self.announcer.lock().as_ref().and_then(Weak::upgrade)
     }
 
-    pub(super) fn wake_announcer(&self) {
-        self.announcer().inspect(|announcer| announcer.committed());
+    /// Awaits a transaction, and then wakes the announcer if it has stored a message. Any wake ends the pause after a refusal.
+    pub(super) async fn announcing<T>(&self, transaction: impl Future<Output = T>) -> T {
+        let before = self.stored_messages.load(Ordering::Relaxed);
+        let result = transaction.await;
+        if self.stored_messages.load(Ordering::Relaxed) != before
+            && let Some(announcer) = self.announcer()
+        {
+            announcer.committed();
+        }
+        result
     }
 
-    /// Returns whether it has stored any. Other transactions lock their files and operations before the backlogs, too.
+    /// Other transactions lock their files and operations before the backlogs, too.
     pub(super) fn store_messages(
         &self,
         sql: &dyn Sql,
         write: impl FnOnce(&dyn Announcer) -> Vec<Notification>,
-    ) -> Result<bool, DbError> {
-        let Some(announcer) = self.announcer() else { return Ok(false) };
+    ) -> Result<(), DbError> {
+        let Some(announcer) = self.announcer() else { return Ok(()) };
         let messages = write(&*announcer);
         if messages.is_empty() {
-            return Ok(false);
+            return Ok(());
         }
 
+        self.stored_messages.fetch_add(1, Ordering::Relaxed);
         change_backlogs(sql, |backlogs, _now_ms| {
             for message in &messages {
                 backlogs.push(announcer.receiver_count(), message);
             }
-        })?;
-        Ok(true)
+        })
     }
 }
 

@@ -130,7 +130,7 @@ pub enum CommitError {
     #[error(transparent)]
     Readers(#[from] ReadersError),
     #[error(
-        "the name has a policy, but no online machine deploys it; start one, or bypass the \
+        "the name has a policy, but no online machine deploys it or all are held; start or unhold one, or bypass the \
          stages with `push --now` or `?now=true`"
     )]
     NoMachine,
@@ -224,11 +224,7 @@ impl Store {
         {
             return Ok(Box::pin(self.commit_in_group(host, request, content, object)).await?);
         }
-        let outcome = self.change(object, move |inner, sql| inner.commit(sql, &request, content)).await?;
-        if outcome.operation.is_some() {
-            self.inner.wake_announcer();
-        }
-        Ok(outcome)
+        self.inner.announcing(self.change(object, move |inner, sql| inner.commit(sql, &request, content))).await
     }
 
     /// Runs the checks of [`Self::commit`] before an upload. Without its `hash`, the content counts as new.

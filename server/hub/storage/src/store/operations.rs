@@ -91,6 +91,18 @@ impl Store {
         Ok(self.db.read(move |sql| changes_of(sql, &artifact, "", MAX_PER_SUBJECT)).await?)
     }
 
+    /// Ends the restarts that a backup has as open. Without the machines' reports, nobody knows which of them they await.
+    pub async fn abandon_restarts(&self) -> Result<(), StoreError> {
+        let mut restarts = self.current_orders().await?;
+        restarts.retain(|it| it.is_watched && it.operation.service.is_some());
+
+        let now = clock::rfc3339(clock::now_ms());
+        for restart in &mut restarts {
+            restart.end(OperationOutcome::Superseded, Some("the server was restored from a backup"), &now);
+        }
+        self.update_operations(restarts).await
+    }
+
     /// Stores what this host has found out about some operations. See [`Record::merge`].
     pub async fn update_operations(&self, found: Vec<Record>) -> Result<(), StoreError> {
         let inner = Arc::clone(&self.inner);
@@ -99,9 +111,7 @@ impl Store {
                 found.operation.id.map_or(Ok(()), |id| inner.change_operation(sql, id, |stored| stored.merge(found)))
             })
         };
-        self.db.write(write).await?;
-        self.inner.wake_announcer();
-        Ok(())
+        Ok(self.inner.announcing(self.db.write(write)).await?)
     }
 }
 

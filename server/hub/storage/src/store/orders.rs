@@ -55,9 +55,7 @@ impl Store {
             }
             Ok::<_, DbError>(id)
         };
-        let id = self.db.write(write).await?;
-        self.inner.wake_announcer();
-        Ok(id)
+        Ok(self.inner.announcing(self.db.write(write)).await?)
     }
 
     /// Begins or ends a drain, unless the later of the stored mark and the `known` one has done so. A repeated

@@ -111,17 +111,13 @@ impl Store {
             // The first member speaks for its set.
             changes.retain(|(rollout, _)| !rollout.is_follower());
             changes.iter().try_for_each(|(rollout, _)| orders::add_set(sql, &promoted_set(&after, rollout)))?;
-            let has_messages = inner.store_messages(sql, |announcer| {
+            inner.store_messages(sql, |announcer| {
                 changes.into_iter().filter_map(|(rollout, note)| announcer.of_rollout(&rollout, note)).collect()
             })?;
-            Ok::<_, StoreError>(committed.map(|()| (after, result, has_messages)))
+            Ok::<_, StoreError>(committed.map(|()| (after, result)))
         });
 
-        let (after, result, has_messages) = stepped.await?;
-        if has_messages {
-            self.inner.wake_announcer();
-        }
-        Ok((after, result))
+        self.inner.announcing(stepped).await
     }
 
     pub async fn rollout_summary(&self) -> Result<RolloutSummary, StoreError> {

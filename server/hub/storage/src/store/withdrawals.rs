@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_control::rollout::withdrawal::Trail;
-use grapevine_control::wire::releases::{Note, Origin};
+use grapevine_control::wire::releases::Origin;
 use grapevine_sqlite::DbError;
 use shared::ids::{ContentHash, Version};
 
-use crate::sql::{Row, Sql, params, to_column};
-use crate::store::Store;
+use crate::sql::{Sql, params};
 use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::operations::{self, Topic};
+use crate::store::{Store, notes};
 
 impl Store {
     /// Returns those `contents` of a file that are withdrawn, each with the version of its rollback.
@@ -51,13 +51,7 @@ pub(super) fn withdrawn_by(
     let retained = sql.scalar::<Option<i64>>(select, params![hash, file])?.map(i64::cast_unsigned);
     let Some(last) = trail.last_version(retained) else { return Ok(None) };
 
-    let select = "SELECT version, note FROM version_notes WHERE file = ?1 AND version > ?2 ORDER BY version LIMIT 1";
-    let read = |row: &dyn Row| Ok((row.unsigned(0)?, row.json(1)?));
-    let Some((rollback, Note { origin: Some(Origin::Rollback { .. }), .. })) =
-        sql.optional(select, params![file, to_column(last)], read)?
-    else {
-        return Ok(None);
-    };
-
-    Ok(trail.stands(rollback).then_some(Version(rollback)))
+    let next = Version(last + 1);
+    let is_rollback = matches!(notes::of_version(sql, &latest.id, next)?.origin, Some(Origin::Rollback { .. }));
+    Ok((is_rollback && trail.stands(next.0)).then_some(next))
 }

@@ -74,8 +74,12 @@ pub(crate) async fn withdrawn_content_is_refused_also_after_it_is_pruned(backend
     let is_refused = async |bytes| matches!(push(&store, bytes).await, Err(CommitError::Withdrawn(_, Version(3))));
     push(&store, b"good").await.unwrap();
     push(&store, b"bad").await.unwrap();
-    roll_back(&store, 1).await;
-    assert!(is_refused(b"bad").await);
+    for outcome in [OperationOutcome::Succeeded, OperationOutcome::Failed] {
+        let attempt = record(&store, roll_back(&store, 1).await.operation).await;
+        assert!(is_refused(b"bad").await);
+        decide(&store, attempt, outcome).await;
+        assert!(is_refused(b"bad").await, "the rollback has worked once");
+    }
 
     for fix in 0..KEPT_VERSIONS {
         push(&store, fix.to_string().as_bytes()).await.unwrap();

@@ -137,7 +137,6 @@ pub(crate) async fn change_of_state_is_stored_with_one_message(backend: &impl Ba
     let files = pair(&store).await;
     park(&store, &files, "new").await;
     commit(&store, "new", Staging::Obey).await.unwrap();
-    announcer.commits.store(0, Ordering::Relaxed);
 
     // The second step changes nothing.
     for _ in 0..2 {

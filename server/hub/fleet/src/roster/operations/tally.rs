@@ -123,12 +123,13 @@ impl<'a> Tally<'a> {
         for names in [active, reverting, failed, absent] {
             names.sort_by_cached_key(|name| natural(name));
         }
+        let is_soaking = changing.iter().any(|it| it.activity.state == ActivityState::Soaking);
         changing.sort_by_cached_key(|it| (it.activity.seconds_left.is_none(), natural(&it.name)));
         changing.truncate(MAX_ITEMS);
 
         let is_hopeless = !operation.failed.is_empty() && !is_moving && (is_halted || !is_queued);
         let course = match operation.counts {
-            counts if counts.is_complete() => Course::Complete,
+            counts if counts.is_complete() && !is_soaking => Course::Complete,
             counts if counts.expected == 0 || is_hopeless => Course::Failing,
             _ => Course::Going,
         };

@@ -109,6 +109,9 @@ impl StoreInner {
                     return Ok(Some(id));
                 }
                 record.stage(rollout);
+
+                // A push of an unchanged member leaves the rollout running, and so must not supersede its operation.
+                subjects.truncate(members.iter().filter(|(_, it)| it.effect != Effect::Unchanged).count());
             }
             (Effect::Created | Effect::Updated, _) => {}
         }

@@ -72,7 +72,7 @@ impl Store {
                 None => inner.commit_set(sql, members, machines),
             }
         });
-        committed.await.inspect(|_| self.inner.wake_announcer())
+        self.inner.announcing(committed).await
     }
 }
 

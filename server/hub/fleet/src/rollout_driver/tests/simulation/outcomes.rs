@@ -92,7 +92,8 @@ impl Outcomes {
         if operation.service.is_some() {
             let machine = peer.machine();
             let before = *self.reloads.entry((id, peer.id)).or_insert(machine.reloads);
-            return machine.reloads > before || !machine.has_started() || is_excused(world, peer);
+            let has_service = peer.definition.as_ref().is_some_and(|it| it.policy.is_some() && !it.is_removed);
+            return machine.reloads > before || !machine.has_started() || !has_service || is_excused(world, peer);
         }
 
         let has_content = |index: usize| {
@@ -101,7 +102,7 @@ impl Outcomes {
             let content: ContentHash = subject.content_hash.parse().unwrap();
             let is_applied = match index {
                 FLEET => peer.definition.as_ref() == Some(&world.published[usize::from(content.0[1])]),
-                _ => peer.machine().linked(index) == Some(content),
+                _ => peer.services().filter(|it| it.deploys(index)).all(|it| it.linked(index) == Some(content)),
             };
             is_applied || is_apart
         };
@@ -145,10 +146,14 @@ pub(crate) fn check_shown(world: &World, shown: &Operation) {
     assert!(stored.outcome != OperationOutcome::Succeeded || is_finished, "it has reopened: {shown:#?}");
 }
 
-/// Once no machine has anything left to do, an operation is open only if a failure blocks it.
+/// Once no machine has anything left to do, an operation is open only if a failure blocks it. An undrain awaits good health.
 pub(crate) fn check_at_rest(world: &World) {
     let is_blocked = world.peers.iter().any(|peer| (0..=FLEET).any(|index| world.is_blocked(peer, index)));
-    for record in &world.database.journal.records {
-        assert!(!record.operation.is_open() || is_blocked, "it gets no outcome: {:#?}", world.describe(record));
+    for record in world.database.journal.records.iter().filter(|it| it.operation.is_open() && !is_blocked) {
+        let machine = record.operation.machine.as_ref().map(|it| world.peer(it.id.0[0]));
+        let is_ill = machine.is_some_and(|peer| peer.services().any(|it| it.health() != Some(true)));
+
+        let shown = world.describe(record);
+        assert!(is_ill, "the {} gets no outcome: {}", shown.title(true), shown.progress(None));
     }
 }

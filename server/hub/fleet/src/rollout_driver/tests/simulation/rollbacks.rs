@@ -4,7 +4,7 @@ use grapevine_control::rollout::last_good::{Circumstances, judge};
 use grapevine_control::rollout::rollback::{Candidate, Facts, Goal, plan};
 use grapevine_control::rollout::withdrawal::Trail;
 use grapevine_control::wire::deploy_status::VersionOut;
-use grapevine_control::wire::operation::OperationKind;
+use grapevine_control::wire::operation::{OperationKind, OperationOutcome};
 use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollback::{RollbackAction, RollbackPlan};
 use serde_json::json;
@@ -67,7 +67,9 @@ impl Runner {
 
         let mut attempts = database.operations_of(index);
         attempts.retain(|it| it.kind == OperationKind::Rollback && it.subject.as_ref().unwrap().version == rollback);
-        assert!(is_back || is_lost || attempts[0].needs_retry(), "what v{rollback} has withdrawn returns unasked");
+        let has_failed =
+            || attempts[0].needs_retry() && !attempts.iter().any(|it| it.outcome == OperationOutcome::Succeeded);
+        assert!(is_back || is_lost || has_failed(), "what v{rollback} has withdrawn returns unasked");
     }
 
     fn plan(&self, index: usize) -> RollbackPlan {
