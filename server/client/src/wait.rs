@@ -4,7 +4,7 @@
 
 mod board;
 pub mod delivery;
-mod notices;
+pub(crate) mod notices;
 pub mod operation;
 pub mod quorum;
 mod service;

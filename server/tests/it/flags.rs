@@ -33,6 +33,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("content", "*.conf"),
     ("label", "role=db"),
     ("labels", "role=db"),
+    ("operation", "op-1"),
     ("readers", "role=db"),
     ("scope", "web/*"),
     ("data-dir", "elsewhere"),

@@ -274,7 +274,7 @@ mod slow {
         site.workspace.write("cert", format!("{}\n", new[0]));
         site.workspace.run("push cert --wait 1m");
         site.workspace.refuses("rollback key", "alice/cert, which has changed since");
-        site.expect(0, "rollback key --to 1", "key v3");
+        site.expect(1, "rollback key --to 1", "key v3");
     }
 
     #[tokio::test]
@@ -304,7 +304,7 @@ mod slow {
         // The drain keeps every machine from taking the first two.
         site.workspace.run("machines drain web-3 --wait 1m");
         site.workspace.run("rollback cert --detach");
-        site.workspace.refuses("rollback cert --from 3", "--to 2");
+        site.expect(2, "rollback cert --from 3", "v2, which was rolled back by v3");
 
         // Only the API returns a whole set to withdrawn content.
         let cert = site.workspace.json::<Vec<VersionOut>>("history cert").remove(0).file.id;

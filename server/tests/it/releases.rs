@@ -26,7 +26,7 @@ fn history(workspace: &Workspace, name: &str) -> Vec<String> {
         let words: Vec<_> = line.split_whitespace().collect();
         [&words[..1], &words[5..]].concat().join(" ")
     };
-    workspace.run(&format!("history {name}")).lines().skip(1).map(row).collect()
+    workspace.run(&format!("history {name}")).lines().skip(1).take_while(|line| !line.is_empty()).map(row).collect()
 }
 
 /// Runs on either back end.

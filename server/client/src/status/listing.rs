@@ -8,6 +8,7 @@ use shared::wire::fleet::MachineCounts;
 
 use crate::deployed::Deployed;
 use crate::error::ClientError;
+use crate::wait::notices::Notices;
 use crate::wait::verdict::{Terms, Verdict};
 use crate::wait::{Frame, Outlook, Reading, Subject, Wait};
 
@@ -21,6 +22,7 @@ pub struct Listing {
     pub(super) deployed: Deployed,
     /// The IDs of the files to which it is limited.
     only: Option<BTreeSet<String>>,
+    notices: Notices,
 }
 
 impl Wait {
@@ -68,6 +70,13 @@ impl Listing {
 impl Subject for Listing {
     /// Most files of a large catalogue are complete, so it lists them only when the others no longer keep it waiting.
     async fn refresh(&mut self, wait: &Wait) -> Result<(), ClientError> {
+        let is_absent = |it: &&DeliveryOut| {
+            it.counts.offline + it.counts.legacy > 0 && wait.terms.quorum().needs_offline(&it.counts)
+        };
+        if let Some(file) = self.files.iter().find(is_absent) {
+            self.notices.report_absentees_of(wait, &file.id, file.version, &file.counts).await;
+        }
+
         let mut incomplete = self.select(wait.client.incomplete_deliveries().await?, wait.terms);
         let is_awaited =
             |file: DeliveryOut| self.deployed.get(&file.id).is_none() && wait.terms.verdict(&file).is_err();

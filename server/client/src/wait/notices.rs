@@ -18,8 +18,10 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use crate::client::Client;
+use crate::client::routes::RolloutQuery;
 use crate::progress;
 use crate::report::describe_wait;
+use crate::wait::Wait as Waiting;
 
 const STOPPAGE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of absent machines that get a line each.
@@ -27,18 +29,20 @@ const MAX_NAMED: usize = 3;
 
 /// Warns once about each absent machine, each obstacle, and each fault that keeps updates from leaving the server.
 #[derive(Debug, Clone)]
-pub(super) struct Notices {
+pub(crate) struct Notices {
     /// When to ask the server about its faults.
     due: Instant,
     stoppages: BTreeSet<String>,
     absentees: BTreeSet<PeerId>,
+    /// Number of the absent machines when they were last looked up.
+    absent: Option<u32>,
     obstacles: BTreeSet<Wait>,
 }
 
 impl Default for Notices {
     fn default() -> Self {
         let due = Instant::now() + STOPPAGE_INTERVAL;
-        Self { due, stoppages: BTreeSet::new(), absentees: BTreeSet::new(), obstacles: BTreeSet::new() }
+        Self { due, stoppages: BTreeSet::new(), absentees: BTreeSet::new(), absent: None, obstacles: BTreeSet::new() }
     }
 }
 
@@ -70,6 +74,32 @@ impl Notices {
 
         for (_, text) in outages.chain(conditions).filter(|(kind, _)| self.stoppages.insert(kind.clone())) {
             progress::suspend(|| warn!("{}", printable(&text)));
+        }
+    }
+
+    /// Looks up the machines of a version at first, and whenever `counts` has more absent ones.
+    pub(crate) async fn report_absentees_of(
+        &mut self,
+        Waiting { client, terms }: &Waiting,
+        file: &str,
+        version: u64,
+        counts: &RolloutCounts,
+    ) {
+        let absent = counts.offline + counts.legacy;
+        if self.absent.replace(absent).is_some_and(|before| before >= absent) {
+            return;
+        }
+
+        // The wait itself deals with an unavailable server.
+        let query = RolloutQuery { version: Some(version), wait: None, accept_legacy: terms.accept_legacy };
+        let Ok(delivery) = client.once().delivery(file, query).await else { return };
+        if terms.quorum().needs_offline(&delivery.counts) {
+            self.report_absentees(&delivery);
+        }
+        if delivery.machines.iter().any(is_reconnecting) {
+            self.absent = None;
+        } else if let Some(shortfall) = terms.shortfall(&delivery.counts) {
+            warn!("{shortfall}; waiting for more to join");
         }
     }
 
@@ -110,6 +140,6 @@ impl Notices {
 }
 
 /// A server that has just started knows nothing yet about its machines, so it is too early to advise forgetting one.
-pub(super) fn is_reconnecting(machine: &DeliveryMachine) -> bool {
+fn is_reconnecting(machine: &DeliveryMachine) -> bool {
     machine.state == RolloutState::Offline && machine.facts.as_ref().is_some_and(|it| it.health == HealthState::Unknown)
 }

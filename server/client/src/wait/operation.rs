@@ -2,12 +2,10 @@
 
 use grapevine_control::wire::operation::{Operation, OperationId, OperationState};
 use grapevine_control::wire::operation_status::OperationOut;
-use tracing::warn;
 
-use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
 use crate::operations;
-use crate::wait::notices::{Notices, is_reconnecting};
+use crate::wait::notices::Notices;
 use crate::wait::verdict::{Terms, Until};
 use crate::wait::{Cadence, Frame, INTERVAL, Outlook, Reading, Subject, Wait};
 
@@ -16,8 +14,6 @@ pub struct Followed {
     pub id: OperationId,
     pub out: OperationOut,
     notices: Notices,
-    /// Number of the absent machines when they were last named.
-    absent: Option<u32>,
 }
 
 impl Wait {
@@ -25,34 +21,18 @@ impl Wait {
     /// Fails if there is no such operation, or the request fails.
     pub async fn operation(&self, id: OperationId) -> Result<Followed, ClientError> {
         let out = self.client.operation(id, None).await?;
-        Ok(Followed { id, out, notices: Notices::default(), absent: None })
+        Ok(Followed { id, out, notices: Notices::default() })
     }
 }
 
 impl Followed {
     /// The progress of a restart or a drain already names its obstacles.
-    async fn give_notice(&mut self, Wait { client, terms }: &Wait) {
+    async fn give_notice(&mut self, own @ Wait { client, terms }: &Wait) {
         let Operation { subject: Some(subject), stage, counts, wait, .. } = &self.out.operation else { return };
         let counts = terms.counted(*counts);
 
         // The version will also wait for the machines that only store it, which no rollout counts.
-        if self
-            .absent
-            .replace(counts.offline + counts.legacy)
-            .is_none_or(|before| before < counts.offline + counts.legacy)
-        {
-            let query = RolloutQuery { version: Some(subject.version), wait: None, accept_legacy: terms.accept_legacy };
-            // The wait itself deals with an unavailable server.
-            if let Ok(delivery) = client.once().delivery(&subject.id, query).await {
-                if terms.quorum().needs_offline(&delivery.counts) {
-                    self.notices.report_absentees(&delivery);
-                }
-                self.absent.take_if(|_| delivery.machines.iter().any(is_reconnecting));
-                if let Some(shortfall) = terms.shortfall(&delivery.counts) {
-                    warn!("{shortfall}; waiting for more to join");
-                }
-            }
-        }
+        self.notices.report_absentees_of(own, &subject.id, subject.version, &counts).await;
 
         if stage.is_none() {
             if let Some(wait) = wait {

@@ -28,7 +28,7 @@ impl Quorum {
     }
 
     /// Returns whether the quorum cannot be met unless an offline or legacy machine returns.
-    pub(super) fn needs_offline(self, counts: &RolloutCounts) -> bool {
+    pub(crate) fn needs_offline(self, counts: &RolloutCounts) -> bool {
         let absent = counts.offline.saturating_add(counts.legacy);
         absent > 0 && u64::from(counts.expected.saturating_sub(absent)) < self.required(counts.expected)
     }

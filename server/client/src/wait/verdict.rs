@@ -181,7 +181,7 @@ impl Terms {
         if self.until == Until::Now { Verdict::NotLive } else { self.unfinished() }
     }
 
-    pub(super) fn quorum(self) -> Quorum {
+    pub(crate) fn quorum(self) -> Quorum {
         self.min.unwrap_or(Quorum::ALL)
     }
 

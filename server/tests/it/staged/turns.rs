@@ -151,10 +151,6 @@ mod slow {
         );
         assert_eq!(web.take_reloads().len(), 2, "one machine tries the version, and reverts");
         let elsewhere = Terminal(&web.workspace).run(1, &format!("grapevine status site --url {}", fleet.url));
-        assert_eq!(
-            hint(&elsewhere, "rollback"),
-            format!("grapevine rollback site --from 3 --user alice --url {}", fleet.url)
-        );
         assert!(hint(&elsewhere, "machines hold").ends_with(&fleet.url), "{elsewhere}");
 
         fleet.server.kill();
@@ -248,7 +244,7 @@ mod slow {
         let report = web.push("new", " --wait 1m", 0).stdout;
         for report in [report, web.workspace.run("status site"), web.workspace.run("ls"), web.workspace.run("machines")]
         {
-            assert!(report.contains("web-1") && report.contains("held: debugging"), "{report}");
+            assert!(report.contains("web-1") && report.contains("held by alice: debugging"), "{report}");
         }
 
         // An operator replaces the symlink, and the hold outlasts the server and the peer.

@@ -150,9 +150,16 @@ mod slow {
     fn long_wait_uses_short_polls_of_one_version() {
         let open = ok(&rollout(false));
         let unavailable = response("502 Bad Gateway", "");
-        let no_stages = problem(404, "not-found", "");
-        let (url, requests) =
-            serve(vec![ok(&json!([rollout(false)])), open.clone(), no_stages, open, unavailable, ok(&rollout(true))]);
+        let not_found = problem(404, "not-found", "");
+        let (url, requests) = serve(vec![
+            ok(&json!([rollout(false)])),
+            open.clone(),
+            not_found.clone(),
+            not_found,
+            open,
+            unavailable,
+            ok(&rollout(true)),
+        ]);
         run(&url, "status a --wait 1m --accept-legacy", 0);
         let is_poll = |request: &String| request.contains("/rollout?accept_legacy=true&version=8&wait=30000ms ");
         assert_eq!(requests.try_iter().filter(is_poll).count(), 3);

@@ -71,6 +71,11 @@ pub(crate) async fn plan(
     Path(id): Path<String>,
     Query(PlanQuery { from, operation, to }): Query<PlanQuery>,
 ) -> Result<Json<RollbackPlan>, ApiError> {
+    // The catalogue may still lack the version that the machines run.
+    if state.hub.is_active(Condition::Restoring) {
+        return Err(ApiError::Restoring);
+    }
+
     let id = file_id(&id)?;
     let mut target = None;
     let goal = match (from, operation, to) {
@@ -84,10 +89,6 @@ pub(crate) async fn plan(
         _ => return Err(ApiError::Invalid("give only one of `from`, `operation` and `to`".to_owned())),
     };
 
-    // The catalogue may still lack the version that the machines run.
-    if state.hub.is_active(Condition::Restoring) {
-        return Err(ApiError::Restoring);
-    }
     publishing::wait_for_machines(&state).await;
     state.swarm.fleet().review_operations(&state.store).await;
 

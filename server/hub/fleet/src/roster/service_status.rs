@@ -81,14 +81,15 @@ impl Instance<'_> {
         }
     }
 
-    /// Returns the word for its part in the service's latest `restart`.
-    fn restart_word(&self, restart: &Record) -> Option<&'static str> {
-        Some(match operations::Part::in_restart(self, restart.mark).state {
+    /// Returns the word for its part in the service's latest restart. One that Grapevine 0.7.0 has ordered has no `record`.
+    fn restart_word(&self, counter: u64, record: Option<&Record>) -> Option<&'static str> {
+        let has_finished = |it: &Record| it.mark == counter && (!it.is_watched || it.finished.contains(&self.id));
+        Some(match operations::Part::in_restart(self, counter).state {
             RolloutState::Skipped => return None,
-            _ if !restart.is_watched || restart.finished.contains(&self.id) => "done",
+            _ if record.is_some_and(has_finished) => "done",
             RolloutState::Done => "done",
             RolloutState::Failed => "failed",
-            _ if self.owes_restart(restart.mark) => "waiting",
+            _ if self.owes_restart(counter) => "waiting",
             _ => "restarting",
         })
     }
@@ -182,7 +183,7 @@ impl Roster {
         }
         for (row, (instance, facts)) in machines.iter_mut().zip(survey.rows) {
             row.facts = facts;
-            row.restart = restart.and_then(|it| instance.restart_word(it)).map(str::to_owned);
+            row.restart = counter.and_then(|it| instance.restart_word(it, restart)).map(str::to_owned);
             row.runs = running(instance.records.into_iter());
             row.runs.retain(|it| visible.contains(&it.name));
         }

@@ -269,7 +269,11 @@ impl Views {
         let outcome = self.outcome(name, latest).unwrap_or_default();
         let [live, recorded, offline] = [outcome.good(), outcome.bad(), outcome.offline];
         // The version has been live on a machine that waits with a change of its definition.
-        let redefined = world.peers.iter().filter(is_waiting).filter(|it| it.machine().version(index) == Some(latest));
+        let redefined = world
+            .peers
+            .iter()
+            .filter(is_waiting)
+            .filter(|peer| peer.services().any(|it| it.version(index) == Some(latest)));
         // A machine whose revert is blocked keeps the result that the version had before its trial.
         let stranded = world.peers.iter().filter(is_on_candidate).count();
         assert!(
