@@ -20,13 +20,15 @@ use grapevine_control::wire::wait::{WAITING, Wait, WaitReason, Waiter};
 use grapevine_storage::store::releases::Release;
 use shared::format::{self, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
-use shared::wire::fleet::{MachineState, RolloutCounts, RolloutState};
+use shared::wire::fleet::{RolloutCounts, RolloutState};
 use shared::wire::labels::Labels;
 use shared::wire::status::{NameKey, Phase, Revision};
 
 use crate::file_states::FileState;
+use crate::instance::Instance;
 use crate::machine::Machine;
 use crate::standing::{Facts, Other, Standing};
+use crate::verdict::{self, Uptake};
 use crate::versions::Slot;
 
 #[derive(Debug)]
@@ -54,7 +56,15 @@ pub(crate) struct Judged<'a> {
     pub(crate) id: PeerId,
     pub(crate) machine: &'a Machine,
     pub(crate) state: ReleaseState,
-    pub(crate) verdict: VerdictState,
+    pub(crate) uptake: Uptake,
+}
+
+impl Judged<'_> {
+    /// Covers every service of the machine that has the name.
+    pub(crate) fn verdict(&self, name: NameKey) -> VerdictState {
+        let instance = Instance::of_name(self.id, self.machine, name);
+        verdict::judge(&instance, &instance.own_facts(), self.uptake)
+    }
 }
 
 /// One machine's standing, and the evidence for it.
@@ -154,41 +164,26 @@ impl Delivery<'_> {
 
         let Standing { release: state, skipped, .. } = facts.standing();
         let is_expected = matches!(skipped, None | Some(SkipCause::Held));
-        is_expected.then(|| Judged { id, machine, state, verdict: self.verdict(machine, &facts, state) })
+        is_expected.then(|| Judged { id, machine, state, uptake: self.uptake(machine, &facts, state) })
     }
 
-    fn verdict(&self, machine: &Machine, facts: &Facts<'_>, state: ReleaseState) -> VerdictState {
-        let has = |matches: fn(&DeploymentReport) -> bool| facts.record.is_some_and(matches);
+    fn uptake(&self, machine: &Machine, facts: &Facts<'_>, state: ReleaseState) -> Uptake {
         let part = facts.part.filter(|part| part.rollout.is_open() || part.is_on_candidate());
         let has_worked =
             facts.has_finished() && !facts.is_excluded && part.is_none_or(|it| it.trial.failure().is_none());
 
         match state {
-            _ if facts.is_held && machine.is_online() && facts.is_unhealthy() => VerdictState::Unhealthy,
-            _ if facts.is_held => VerdictState::Held,
-            ReleaseState::Failed if has_worked => VerdictState::Unhealthy,
-            ReleaseState::Failed => VerdictState::Failed,
-            _ if facts.has_departed => VerdictState::Undeployed,
-            _ if self.is_drained_on(machine) => VerdictState::Drained,
-            ReleaseState::Offline if machine.state == MachineState::Stopped => VerdictState::Stopped,
-            ReleaseState::Offline => VerdictState::Offline,
-            ReleaseState::Reconnecting => VerdictState::Reconnecting,
-            _ if has(|it| it.has(Presence::Incomplete)) => VerdictState::Unstarted,
+            ReleaseState::Failed if !has_worked => Uptake::Failed,
             _ if facts.is_waiting() && (facts.is_halted || self.wait(machine).is_some_and(Wait::is_blocked)) => {
-                VerdictState::Blocked
+                Uptake::Blocked
             }
-            _ if part.is_some_and(|it| it.rollout.is_open()) => VerdictState::RollingOut,
-            ReleaseState::Live | ReleaseState::Healthy if has(|it| it.drift.is_some()) => VerdictState::Drifted,
-            ReleaseState::Live | ReleaseState::Healthy => VerdictState::Live,
-            ReleaseState::Trying
-            | ReleaseState::Deploying
-            | ReleaseState::Ready
-            | ReleaseState::Downloading
-            | ReleaseState::Pending => VerdictState::Changing,
+            _ if part.is_some_and(|it| it.rollout.is_open()) => Uptake::InRollout,
+            ReleaseState::Live | ReleaseState::Healthy => Uptake::Current,
+            _ => Uptake::Behind,
         }
     }
 
-    /// Explains the result of [`Self::judge`] in one line.
+    /// Explains a machine's verdict in one line.
     pub(crate) fn explain(
         &self,
         id: &PeerId,
@@ -234,7 +229,7 @@ impl Delivery<'_> {
         let Standing { release, skipped, .. } = assessment.standing;
         let is_watched = machine.is_online() && !self.is_drained_on(machine);
         // The facts have no rollout, which announces its own failures.
-        let has_failed = self.verdict(machine, &assessment.facts, release) == VerdictState::Failed;
+        let has_failed = self.uptake(machine, &assessment.facts, release) == Uptake::Failed;
         let failure = if has_failed && is_watched { error(&assessment) } else { None };
 
         // The verdict has only the worst state, but a machine can fail a version and be unhealthy on the one before.

@@ -30,6 +30,7 @@ mod slot_index;
 mod standing;
 pub mod store;
 pub mod uploads;
+mod verdict;
 mod versions;
 
 use std::io;

@@ -175,6 +175,19 @@ fn stored_backlog_keeps_its_order_also_if_it_was_stored_in_two_lists() {
     assert_eq!(serde_json::from_str::<Backlogs>(&stored.to_string()).unwrap(), backlogs);
 }
 
+#[test]
+fn news_of_operations_is_stored_apart_from_what_an_older_host_reads() {
+    let mut backlogs = Backlogs::default();
+    for event in [NotifyEvent::Operation, NotifyEvent::Aborted, NotifyEvent::Operation] {
+        let news = News { event, version: Version(1), machines: Vec::new(), reason: None };
+        backlogs.push(1, &news.describe(None, Vec::new(), Vec::new(), None, String::new(), String::new()));
+    }
+
+    let stored = serde_json::to_value(&backlogs).unwrap();
+    assert_eq!(stored["receivers"][0]["messages"], json!([backlogs.receivers[0].messages[1]]));
+    assert_eq!(serde_json::from_str::<Backlogs>(&stored.to_string()).unwrap(), backlogs);
+}
+
 /// Each machine deploys one name.
 fn attendance(machines: &[(&str, Contact)]) -> Attendance {
     let mut found = Attendance::default();

@@ -247,3 +247,33 @@ impl Operation {
         self.set_artifacts(visible);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::halt::HaltRemedy;
+
+    #[test]
+    fn rollback_of_a_set_tells_nothing_of_a_hidden_member() {
+        let halt = Halt {
+            version: 2,
+            operation: None,
+            machine: "web".to_owned(),
+            remedy: HaltRemedy::RollBackOrHold,
+            message: "run `grapevine rollback secret`".to_owned(),
+        };
+        let mut rollback = Operation {
+            kind: OperationKind::Rollback,
+            message: Some("of the secret".to_owned()),
+            halt: Some(halt),
+            ..Operation::default()
+        };
+        rollback.set_artifacts(
+            ["ci/secret", "ci/site"].map(|name| Subject { name: name.to_owned(), ..Subject::default() }),
+        );
+
+        rollback.redact(|name| name == "ci/site");
+        let shown = serde_json::to_string(&rollback).unwrap();
+        assert!(shown.contains("ci/site") && !shown.contains("secret"), "{shown}");
+    }
+}

@@ -6,7 +6,6 @@ use grapevine_control::wire::facts::{ActivityOut, ActivityState, MachineFacts};
 use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::service::Presence;
-use grapevine_control::wire::verdict::VerdictState;
 use grapevine_control::wire::vitals::Step;
 use shared::ids::PeerId;
 use shared::wire::fleet::RolloutState;
@@ -14,14 +13,15 @@ use shared::wire::fleet::RolloutState;
 use crate::delivery::{Assessment, Delivery};
 use crate::instance::Instance;
 use crate::machine::Machine;
+use crate::verdict::Uptake;
 
 impl Delivery<'_> {
-    /// `judged` is the result of [`Self::judge`].
+    /// `state` and `uptake` come from [`Self::judge`].
     pub(crate) fn activity(
         &self,
         instance: &Instance<'_>,
         rollout: Option<&Rollout>,
-        judged @ (state, verdict): (ReleaseState, VerdictState),
+        (state, uptake): (ReleaseState, Uptake),
     ) -> ActivityOut {
         let Instance { id, machine, .. } = instance;
         let own = instance.own_activity(self.key);
@@ -33,16 +33,16 @@ impl Delivery<'_> {
             (_, Some(reason)) => failed(Some(reason.to_owned())),
             (own, None) if trial.is_none() && self.is_of_another_service(instance) => own.unwrap_or_default(),
             // A retry of a failed version does not end the failure.
-            (_, None) if verdict == VerdictState::Failed => failed(self.error(machine)),
+            (_, None) if uptake == Uptake::Failed => failed(self.error(machine)),
             (_, None) if state == ReleaseState::Healthy && trial.is_some() => ActivityOut::of(ActivityState::Passed),
             // A fleet configuration is being applied while its services wait for their turns.
             (Some(own), None) if !self.record(machine).is_some_and(|record| machine.is_held_up(record)) => own,
-            (_, None) => self.implied_activity(instance, rollout, judged),
+            (_, None) => self.implied_activity(instance, rollout, state),
         }
     }
 
     /// Returns whether the name has a further service on the machine, and this one is up to date.
-    fn is_of_another_service(&self, instance: &Instance<'_>) -> bool {
+    pub(crate) fn is_of_another_service(&self, instance: &Instance<'_>) -> bool {
         self.key.is_some_and(|key| {
             let own = instance.reports_on(key);
             let is_live = own.map(|it| it.live == Some(self.revision.version)).min() == Some(true);
@@ -55,7 +55,7 @@ impl Delivery<'_> {
         &self,
         Instance { id, machine, .. }: &Instance<'_>,
         rollout: Option<&Rollout>,
-        (state, verdict): (ReleaseState, VerdictState),
+        state: ReleaseState,
     ) -> ActivityOut {
         let record = self.record(machine);
         let waiting = ActivityOut::of(ActivityState::Waiting);
@@ -68,9 +68,7 @@ impl Delivery<'_> {
             | ReleaseState::Failed
             | ReleaseState::Offline
             | ReleaseState::Reconnecting => ActivityState::None,
-            _ if matches!(verdict, VerdictState::Held | VerdictState::Drained) || machine.is_held() => {
-                ActivityState::None
-            }
+            _ if machine.is_held() || self.is_drained_on(machine) => ActivityState::None,
             ReleaseState::Ready => return ActivityOut { wait: self.wait(machine).cloned(), ..waiting },
             _ if awaited.is_some() => return ActivityOut { awaited, ..waiting },
             ReleaseState::Downloading | ReleaseState::Pending => ActivityState::Downloading,
@@ -108,7 +106,7 @@ impl Delivery<'_> {
         let activity = if is_on_candidate && facts.has_finished() {
             instance.own_activity(self.key).unwrap_or_default()
         } else {
-            self.activity(&instance, None, (standing.release, self.verdict(machine, facts, standing.release)))
+            self.activity(&instance, None, (standing.release, self.uptake(machine, facts, standing.release)))
         };
         Some(MachineFacts { activity, ..instance.own_facts() })
     }

@@ -90,14 +90,15 @@ impl Roster {
     fn verdict(&self, base: &Delivery<'_>, release: &Release, rows: &[Judged<'_>]) -> Verdict {
         let key = name_key(&release.latest.owner, &release.latest.name);
         let (rollout, stall) = self.judge_rollout(release).unzip();
-        let mut verdict = Verdict::new(rows.iter().map(|it| (it.verdict, it.machine.is_held())), rollout);
+        let states: Vec<_> = rows.iter().map(|it| (it, it.verdict(key))).collect();
+        let mut verdict = Verdict::new(states.iter().map(|(it, state)| (*state, it.machine.is_held())), rollout);
 
-        let worst = verdict.counts.keys().next().filter(|state| **state < VerdictState::Live);
-        let first = rows.iter().filter(|it| Some(&it.verdict) == worst).min_by_key(|it| natural(&it.machine.name));
-        verdict.machine = first.map(|it| Concerned {
+        let troubled = states.into_iter().filter(|(_, state)| *state < VerdictState::Live);
+        let first = troubled.min_by_key(|(it, state)| (*state, natural(&it.machine.name)));
+        verdict.machine = first.map(|(it, state)| Concerned {
             id: it.id,
             name: it.machine.name.clone(),
-            detail: base.explain(&it.id, it.machine, release.rollout.as_ref(), (it.state, it.verdict)),
+            detail: base.explain(&it.id, it.machine, release.rollout.as_ref(), (it.state, state)),
         });
 
         let machines = || rows.iter().map(|it| it.machine).filter(|machine| !machine.is_held());
@@ -154,7 +155,8 @@ impl Roster {
                 rows = Vec::from_iter(rows.into_iter().min_by_key(|it| (it.state, natural(&it.machine.name))));
             }
         }
-        let describe = |Judged { ref id, machine, state, verdict }: Judged<'_>| {
+        let describe = |judged @ Judged { ref id, machine, state, .. }: Judged<'_>| {
+            let verdict = judged.verdict(key);
             let trial = staged.and_then(|staged| staged.trials.get(id));
             let failure = trial.and_then(Trial::failure);
             let is_granted = trial.is_some_and(|trial| trial.attempt > 0);

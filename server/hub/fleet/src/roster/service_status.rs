@@ -1,4 +1,4 @@
-//! Judges a declared service: on each machine by the worst of its names there, and then across the machines.
+//! Judges a declared service: on each machine by its health and the least advanced of its names there, and then across the machines.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,22 +7,22 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::DeploymentReport;
 use grapevine_control::wire::facts::MachineFacts;
 use grapevine_control::wire::record::Record;
-use grapevine_control::wire::service::Presence;
+use grapevine_control::wire::release_status::ReleaseState;
 use grapevine_control::wire::service_status::{ServiceMachine, ServiceName, ServiceStatus};
 use grapevine_control::wire::slot::{NameReport, ServiceReport};
 use grapevine_control::wire::verdict::{Concerned, Verdict, VerdictState};
-use grapevine_control::wire::vitals::Check;
 use grapevine_storage::store::releases::Release;
 use shared::format::natural;
-use shared::ids::PeerId;
-use shared::wire::fleet::{MachineState, RolloutState};
+use shared::wire::fleet::RolloutState;
 use shared::wire::status::NameKey;
 
+use crate::delivery::{Delivery, Judged};
 use crate::instance::{Instance, is_in};
 use crate::machine::{Machine, running};
 use crate::roster::Roster;
 use crate::roster::operations;
 use crate::roster::survey::{SHADOWED, Survey};
+use crate::verdict::{self, Uptake};
 
 /// One name of a service.
 #[derive(Debug)]
@@ -41,6 +41,43 @@ pub enum Detail {
     Machines,
 }
 
+/// A published name, on the machines that have it in the service.
+struct JudgedPart<'a> {
+    part: &'a Part,
+    release: &'a Release,
+    base: Delivery<'a>,
+    /// Sorted by ID. It lacks the machines that deploy another file with the name, which no push reaches.
+    judged: Vec<Judged<'a>>,
+}
+
+impl JudgedPart<'_> {
+    fn on(&self, instance: &Instance<'_>) -> Option<&Judged<'_>> {
+        self.judged.get(self.judged.binary_search_by_key(&instance.id, |it| it.id).ok()?)
+    }
+
+    fn uptake(&self, instance: &Instance<'_>) -> Option<Uptake> {
+        let key = instance.record(self.base.key?)?.name;
+        let is_settled = || self.base.is_of_another_service(instance) && instance.own_activity(Some(key)).is_none();
+        Some(match self.on(instance) {
+            None => Uptake::Failed,
+            // The name is unhealthy on the machine, but that may be in another service.
+            Some(Judged { state: ReleaseState::Failed, uptake: Uptake::Behind, .. }) if is_settled() => Uptake::Current,
+            Some(judged) => judged.uptake,
+        })
+    }
+
+    fn explain(&self, instance: &Instance<'_>, verdict: VerdictState) -> Option<String> {
+        let Part { name, is_visible: true, .. } = self.part else { return None };
+        let Some(Judged { id, machine, state, .. }) = self.on(instance) else {
+            return Some(format!("{name}: {SHADOWED}"));
+        };
+
+        let detail = self.base.explain(id, machine, self.release.rollout.as_ref(), (*state, verdict))?;
+        let is_of_name = matches!(verdict, VerdictState::Failed | VerdictState::Drifted | VerdictState::Unstarted);
+        Some(if is_of_name { format!("{name}: {detail}") } else { detail })
+    }
+}
+
 impl Machine {
     pub(crate) fn records_of(&self, service: &str) -> impl Iterator<Item = &DeploymentReport> {
         self.records.values().filter(move |record| is_in(record, service))
@@ -48,12 +85,6 @@ impl Machine {
 
     fn has_in(&self, service: &str, name: NameKey) -> bool {
         self.records.get(&name).is_some_and(|record| is_in(record, service))
-    }
-
-    /// Returns whether a check of the name fails in another service.
-    fn is_ill_elsewhere(&self, service: &str, name: NameKey) -> bool {
-        let others = self.reports_on(name).filter(|(other, _)| other.declared.iter().all(|name| name != service));
-        others.filter_map(|(_, it)| it.vitals.as_ref()).any(|vitals| vitals.check == Check::Failed)
     }
 
     pub(crate) fn reports_of(&self, service: &str) -> impl Iterator<Item = (&ServiceReport, &NameReport)> {
@@ -64,23 +95,6 @@ impl Machine {
 }
 
 impl Instance<'_> {
-    /// Returns the state that it has whatever the latest versions are, which is all there is for an unpublished name.
-    fn own_state(&self, owes_restart: bool) -> VerdictState {
-        let Self { machine, records, .. } = self;
-        match self.is_healthy() {
-            Some(false) => VerdictState::Unhealthy,
-            _ if machine.is_held() => VerdictState::Held,
-            _ if machine.is_legacy() => VerdictState::Offline,
-            _ if records.iter().all(|it| machine.is_in_maintenance(it.name)) => VerdictState::Drained,
-            _ if machine.state == MachineState::Stopped => VerdictState::Stopped,
-            _ if machine.presence() == crate::standing::Presence::Reconnecting => VerdictState::Reconnecting,
-            _ if !machine.is_online() => VerdictState::Offline,
-            _ if records.iter().any(|it| it.has(Presence::Incomplete)) => VerdictState::Unstarted,
-            Some(true) if !owes_restart && machine.drain().is_none() => VerdictState::Live,
-            Some(true) | None => VerdictState::Changing,
-        }
-    }
-
     /// Returns the word for its part in the service's latest restart. One that Grapevine 0.7.0 has ordered has no `record`.
     fn restart_word(&self, counter: u64, record: Option<&Record>) -> Option<&'static str> {
         let has_finished = |it: &Record| it.mark == counter && (!it.is_watched || it.finished.contains(&self.id));
@@ -94,21 +108,30 @@ impl Instance<'_> {
         })
     }
 
-    /// Leaves out the releases and the restart, which a summary does not need.
-    fn row(&self, counter: Option<u64>) -> ServiceMachine {
+    /// Leaves out the facts, the releases and the restart, which a summary does not need.
+    fn row(&self, facts: &MachineFacts, parts: &[JudgedPart<'_>], counter: Option<u64>) -> ServiceMachine {
         let Self { id, machine, records, .. } = self;
+        let mut uptakes: Vec<_> = parts.iter().filter_map(|part| Some((part.uptake(self)?, part))).collect();
+        uptakes.sort_by_key(|(uptake, _)| *uptake);
+
+        let has_order = counter.is_some_and(|counter| self.owes_restart(counter)) || machine.drain().is_some();
+        let of_orders = if has_order { Uptake::Behind } else { Uptake::Current };
+        let state = verdict::judge(self, facts, uptakes.first().map_or(of_orders, |(it, _)| of_orders.min(*it)));
+        let detail = uptakes.iter().find_map(|(uptake, part)| {
+            part.explain(self, state).filter(|_| state != VerdictState::Failed || *uptake == Uptake::Failed)
+        });
 
         ServiceMachine {
             id: *id,
             name: machine.name.clone(),
             zone: machine.zone.clone(),
             facts: MachineFacts::default(),
-            state: self.own_state(counter.is_some_and(|counter| self.owes_restart(counter))),
+            state,
             machine_state: machine.state,
             held: machine.is_held(),
             healthy: self.is_healthy(),
             runs: Vec::new(),
-            detail: machine.is_legacy().then(|| machine.absence()),
+            detail: detail.or_else(|| machine.is_legacy().then(|| machine.absence())),
             wait: records.iter().filter_map(|it| machine.wait(it.name)).max().cloned(),
             restart: None,
         }
@@ -144,10 +167,9 @@ impl Roster {
         let instances = self.machines.iter().filter_map(|(id, it)| Instance::of_service(*id, it, service, &keys));
         let mut survey = Survey::new(self, instances.map(|it| it.hiding(&hidden)));
 
-        let mut machines: Vec<_> = survey.rows.iter().map(|(it, _)| it.row(counter)).collect();
-        let mut names: Vec<_> =
-            parts.iter().map(|part| self.add_part(service, part, &mut machines, &mut survey)).collect();
-        names.retain(|it| visible.contains(&it.name));
+        let judged: Vec<_> = parts.iter().filter_map(|part| self.add_part(part, &mut survey)).collect();
+        let mut machines: Vec<_> = survey.rows.iter().map(|(it, facts)| it.row(facts, &judged, counter)).collect();
+        let names = parts.iter().filter(|it| it.is_visible).map(|part| self.describe_part(part, &judged)).collect();
 
         let lacking = survey.rows.iter().filter_map(|(it, _)| Some(it.machine.missing(it.records.first()?))).flatten();
         let missing: BTreeSet<_> = lacking.filter(|name| visible.contains(*name)).cloned().collect();
@@ -203,70 +225,33 @@ impl Roster {
         }
     }
 
-    /// Gives each of `rows`, which are sorted by ID, the state of one name, if that is the worst so far.
-    fn add_part(
-        &self,
-        service: &str,
-        part: &Part,
-        rows: &mut [ServiceMachine],
-        survey: &mut Survey<'_>,
-    ) -> ServiceName {
-        let name = part.name.to_string();
+    /// Adds a name's releases and activities to the facts. Returns `None` if it is not published.
+    fn add_part<'a>(&'a self, part: &'a Part, survey: &mut Survey<'a>) -> Option<JudgedPart<'a>> {
         let key = part.name.key();
         if part.is_visible {
-            survey.add_releases(key, &name, part.release.as_ref());
+            survey.add_releases(key, &part.name.to_string(), part.release.as_ref());
         }
-        let Some(release @ Release { latest, rollout, .. }) = &part.release else {
-            return ServiceName { name, id: None, version: None, state: None };
+
+        let release = part.release.as_ref()?;
+        let base = self.delivery_of(&release.latest, release.latest.version);
+        let deploying = survey.rows.iter().map(|(it, _)| it).filter(|it| it.record(key).is_some());
+        let judged: Vec<_> = deploying.filter_map(|it| base.judge(it.id, it.machine, release)).collect();
+        survey.add_change(&base, release, &judged, part.is_visible);
+        Some(JudgedPart { part, release, base, judged })
+    }
+
+    fn describe_part(&self, Part { name, .. }: &Part, all: &[JudgedPart<'_>]) -> ServiceName {
+        let Some(JudgedPart { release, judged, .. }) = all.iter().find(|it| it.part.name == *name) else {
+            return ServiceName { name: name.to_string(), id: None, version: None, state: None };
         };
 
-        let base = self.delivery_of(latest, latest.version);
-        let deploying = || survey.rows.iter().map(|(it, _)| it).filter(|it| it.record(key).is_some());
-        let ids: Vec<_> = deploying().map(|it| it.id).collect();
-        let judged: Vec<_> = deploying().filter_map(|it| base.judge(it.id, it.machine, release)).collect();
-        survey.add_change(&base, release, &judged, part.is_visible);
-
-        for it in &judged {
-            let Some(row) = rows.binary_search_by_key(&it.id, |row| row.id).ok().and_then(|at| rows.get_mut(at)) else {
-                continue;
-            };
-            if it.verdict == VerdictState::Unhealthy
-                && row.healthy != Some(false)
-                && it.machine.is_ill_elsewhere(service, key)
-            {
-                let mut own = it.machine.reports_of(service).filter(|(_, own)| own.name == key);
-                let is_current =
-                    own.all(|(_, own)| own.live == Some(latest.version) && own.wants.is_none() && !own.is_changing);
-                if !is_current && !row.held {
-                    row.state = row.state.min(VerdictState::Changing);
-                }
-                continue;
-            }
-            if (it.verdict, row.detail.is_some()) > (row.state, false) {
-                continue;
-            }
-
-            let detail = if part.is_visible {
-                base.explain(&it.id, it.machine, rollout.as_ref(), (it.state, it.verdict))
-            } else {
-                None
-            };
-            let is_of_name =
-                matches!(it.verdict, VerdictState::Failed | VerdictState::Drifted | VerdictState::Unstarted);
-            row.state = it.verdict;
-            row.detail = detail.map(|detail| if is_of_name { format!("{name}: {detail}") } else { detail });
+        let key = name.key();
+        let machines = judged.iter().map(|it| (it.verdict(key), it.machine.is_held()));
+        ServiceName {
+            name: name.to_string(),
+            id: Some(release.latest.id.to_string()),
+            version: Some(release.latest.version.0),
+            state: Some(Verdict::new(machines, self.judge_rollout(release).map(|(state, _)| state)).state),
         }
-
-        // Such a machine can be healthy, but no push of this file reaches it.
-        let is_shadowed =
-            |id: &PeerId| judged.binary_search_by_key(id, |it| it.id).is_err() && ids.binary_search(id).is_ok();
-        for row in rows.iter_mut().filter(|row| is_shadowed(&row.id)) {
-            row.state = VerdictState::Failed;
-            row.detail = part.is_visible.then(|| format!("{name}: {SHADOWED}"));
-        }
-
-        let machines = judged.iter().map(|it| (it.verdict, it.machine.is_held()));
-        let state = Some(Verdict::new(machines, self.judge_rollout(release).map(|(state, _)| state)).state);
-        ServiceName { name, id: Some(latest.id.to_string()), version: Some(latest.version.0), state }
     }
 }

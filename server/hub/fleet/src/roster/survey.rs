@@ -77,7 +77,7 @@ impl<'a> Survey<'a> {
         for (instance, facts) in &mut self.rows {
             let own = judged.binary_search_by_key(&instance.id, |it| it.id).ok().and_then(|at| judged.get(at));
             let mut activity = match own {
-                Some(it) => base.activity(instance, rollout, (it.state, it.verdict)),
+                Some(it) => base.activity(instance, rollout, (it.state, it.uptake)),
                 None if instance.record(key).is_none() => continue,
                 None => ActivityOut { error: Some(SHADOWED.to_owned()), ..ActivityOut::of(ActivityState::Failed) },
             };

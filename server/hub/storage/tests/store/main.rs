@@ -57,6 +57,7 @@ async fn check_contract<P: Backend>() {
     commits::retry_needs_its_candidate_and_a_policy(&P::new()).await;
     sets::set_is_published_whole_or_not_at_all(&P::new()).await;
     sets::members_share_one_rollout(&P::new()).await;
+    sets::push_of_an_unchanged_member_leaves_the_rollout_its_operation(&P::new()).await;
     sets::change_of_state_is_stored_with_one_message(&P::new()).await;
     operations::commit_to_a_deployed_name_is_one_operation_with_one_outcome(&P::new()).await;
     operations::withdrawn_content_is_refused_also_after_it_is_pruned(&P::new()).await;

@@ -144,4 +144,7 @@ pub(crate) async fn each_subject_keeps_its_newest_thousand(backend: &impl Backen
 
     let current: Vec<_> = store.current_orders().await.unwrap().into_iter().filter_map(|it| it.operation.id).collect();
     assert!(current.len() == 2 && current.contains(&other) && current.contains(&ids[0]), "{current:?}");
+
+    store.abandon_restarts().await.unwrap();
+    assert_eq!(record(&store, Some(other)).await.operation.outcome, OperationOutcome::Superseded);
 }

@@ -103,6 +103,22 @@ pub(crate) async fn members_share_one_rollout(backend: &impl Backend) {
     assert_eq!(store.notes(cert.id.clone(), second..=second).await.unwrap()[&2].note.subject(), "(with alice/key v2)");
 }
 
+pub(crate) async fn push_of_an_unchanged_member_leaves_the_rollout_its_operation(backend: &impl Backend) {
+    let store = backend.open().await;
+    let files = pair(&store).await;
+    park(&store, &files[..1], "new").await;
+    let deployed = |name| Request { is_deployed: true, ..by_name(name) };
+    let members = vec![
+        (deployed("cert"), Content::Kept(hash(b"cert new"))),
+        (deployed("key"), Content::Version(files[1].version)),
+    ];
+    let rollout = store.commit_set(members, 3).await.unwrap()[0].operation.unwrap();
+
+    upload(&store, deployed("key"), "key", b"key").await.unwrap();
+    assert_eq!(state(&store, &files[0]).await, State::Running);
+    assert!(store.operation(rollout).await.unwrap().record.operation.is_open());
+}
+
 /// Announces promotions and operations to two receivers, and never writes to the store itself.
 #[derive(Default)]
 pub(crate) struct TwoReceivers {

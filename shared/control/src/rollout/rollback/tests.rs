@@ -3,6 +3,7 @@
 use OperationOutcome::{Failed, Open, Succeeded};
 use RollbackAction::{Ambiguous, Choose, Discard, Join, NoEarlierVersion, NoGoodVersion, NotCurrent, Past, Publish};
 use serde_json::json;
+use shared::wire::fleet::RolloutCounts;
 
 use super::*;
 use crate::rollout::last_good::{Circumstances, judge};
@@ -70,6 +71,18 @@ fn rollback_without_an_operation_has_finished() {
     let plan = plan_for("a b c b<2", Candidate::None, &[], Goal::Latest);
     assert_eq!((outline(&plan), plan.finished), ((Join, 3, 2), true));
     assert_eq!(plan.further, Some(Further { to: 1, from: None }), "the way back passes the withdrawn v3");
+}
+
+#[test]
+fn rollback_that_no_operation_follows_is_retried_while_machines_lack_it() {
+    let mut history = history("a b a<1");
+    history[0].file.rollout = Some(RolloutCounts { expected: 2, done: 1, pending: 1, ..RolloutCounts::default() });
+
+    let superseded = [operation(7, OperationKind::Rollback, (3, "a"), OperationOutcome::Superseded)];
+    for operations in [&superseded[..], &[]] {
+        let facts = Facts { history: &history, operations, candidate: Candidate::None, candidate_hash: None };
+        assert_eq!(outline(&plan(facts, Goal::Latest)), (Publish, 3, 3));
+    }
 }
 
 #[test]

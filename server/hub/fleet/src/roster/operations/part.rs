@@ -85,7 +85,7 @@ impl Part {
             RolloutState::Pending | RolloutState::Fetching => {
                 let activity = deployed.as_ref().zip(base.judge(id, machine, release)).map_or_else(
                     || ActivityOut::of(ActivityState::Downloading),
-                    |(instance, judged)| base.activity(instance, None, (judged.state, judged.verdict)),
+                    |(instance, judged)| base.activity(instance, None, (judged.state, judged.uptake)),
                 );
                 Self::busy(state, activity, Purpose::Release)
             }
@@ -100,7 +100,7 @@ impl Part {
             return Self::idle(RolloutState::Skipped);
         };
         let instance = Instance::of_name(id, machine, key);
-        let activity = base.activity(&instance, Some(rollout), (judged.state, judged.verdict));
+        let activity = base.activity(&instance, Some(rollout), (judged.state, judged.uptake));
 
         let is_own = activity.purpose == Purpose::Release;
         let is_on_candidate = instance.release(key).is_some_and(|(_, is_candidate)| is_candidate);

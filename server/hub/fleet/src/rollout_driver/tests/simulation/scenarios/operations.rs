@@ -1,5 +1,6 @@
 //! The outcomes of operations, and the content that rollbacks withdraw.
 
+use grapevine_control::wire::facts::ActivityState;
 use grapevine_control::wire::operation::OperationOutcome::{self, Aborted, Failed, Open, Succeeded, Superseded};
 use grapevine_control::wire::operation::OperationState;
 
@@ -68,4 +69,26 @@ fn failed_rollback_withdraws_nothing_until_its_retry() {
 
     runner.then(&[Wait(90_000), Rerun(Code, 0)]);
     assert_eq!(runner.outcomes(), [Succeeded, Failed, Failed, Open]);
+}
+
+#[test]
+fn rollback_stays_open_while_its_last_machine_soaks() {
+    let mut runner = run(&[], &[Deployed, Push(Code, Good, Staged), Settle, RollBack(Code, Direct)]);
+    let is_soaking =
+        |runner: &mut Runner| runner.service_status().machines[0].facts.activity.state == ActivityState::Soaking;
+
+    let mut soaking_ticks = 0;
+    while runner.outcomes()[1] == Open {
+        runner.tick();
+        soaking_ticks += usize::from(is_soaking(&mut runner));
+    }
+    assert!(soaking_ticks > 0 && !is_soaking(&mut runner), "{soaking_ticks}");
+    assert_eq!(runner.outcomes(), [Succeeded; 2]);
+}
+
+#[test]
+fn operation_without_a_machine_fails_and_is_watched_no_longer() {
+    let runner = run(&[], &[Deployed, Hold(0), Wait(2000), Restart, Wait(10_000)]);
+    assert_eq!(runner.outcomes(), [Failed]);
+    assert!(runner.world.database.journal.records.iter().all(|it| !it.is_watched));
 }
