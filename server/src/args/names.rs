@@ -79,7 +79,7 @@ impl WaitFlags {
 /// Parses the value of `rollback --from`.
 fn change(text: &str) -> Result<Goal, String> {
     text.parse().map(Goal::FromOperation).or_else(|invalid| {
-        version(text).map(|version| Goal::From(version.0)).map_err(|_| format!("{invalid}, or a version"))
+        version(text).map(|version| Goal::From(version.0)).map_err(|_not_a_version| format!("{invalid}, or a version"))
     })
 }
 

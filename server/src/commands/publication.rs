@@ -89,9 +89,10 @@ pub(super) async fn report(
     let mut out = Output::default();
     let printed = if json {
         // A script needs the version that was published, even if the wait has failed.
-        let (first, others) = deliveries.split_at_mut(1);
-        published.with.iter_mut().zip(others).for_each(|(member, delivery)| update(member, delivery));
-        first.iter_mut().for_each(|delivery| update(&mut published, delivery));
+        if let Some((first, others)) = deliveries.split_first_mut() {
+            published.with.iter_mut().zip(others).for_each(|(member, delivery)| update(member, delivery));
+            update(&mut published, first);
+        }
         let wait = deliveries.into_iter().next().filter(|it| !it.is_stale).map(|it| it.out);
         print::json(&PushReport { published, wait }, &mut out)
     } else {

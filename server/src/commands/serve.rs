@@ -108,10 +108,7 @@ pub(super) async fn run(
         ShutdownSequence { bridge: None, supervisor, tasks, store }.run().await;
         return Ok(());
     };
-    if is_restored {
-        store.abandon_restarts().await?;
-    }
-    supervisor.fleet().decide_operations_in(store.clone());
+
     // Again, for what a first start has created.
     close_to_others(&flags.data_dir);
     catch_up(&flags, is_restored, &store, &supervisor, &hub, &tasks).await;
@@ -145,8 +142,10 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Compares the catalogue with what the peers have. After a restore, the recovery continues in the background.
+/// Begins to decide the operations, and compares the catalogue with what the peers have. After a restore, the recovery
+/// continues in the background.
 async fn catch_up(flags: &Serve, is_restored: bool, store: &Store, supervisor: &Supervisor, hub: &Hub, tasks: &Tasks) {
+    supervisor.fleet().decide_operations_in(store.clone());
     if is_restored {
         let data_dir = flags.data_dir.clone();
         Recovery { data_dir, store: store.clone(), supervisor: supervisor.clone(), hub: hub.clone() }.start(tasks);
@@ -360,6 +359,7 @@ async fn start_supervisor(
     if is_restored {
         let data_dir = flags.data_dir.clone();
         spawn_blocking(move || grapevine_fleet::store::forget_reports(&data_dir)).await??;
+        store.abandon_restarts().await?;
     }
     let fleet = Fleet::open(fleet, flags.data_dir.clone(), hub.clone(), tasks).await?;
     if let Some(db) = store.shared_db() {

@@ -8,6 +8,7 @@ use grapevine_control::wire::operation::Operation;
 use grapevine_control::wire::operation_status::OperationOut;
 use grapevine_testbed::client::Outcome;
 use grapevine_testbed::fleet::{Fleet, form};
+use grapevine_testbed::node::Node;
 use grapevine_testbed::process::timers_divided_by;
 use grapevine_testbed::wait::eventually;
 use reqwest::Method;
@@ -178,7 +179,7 @@ mod slow {
         shop.workspace.run("restart shop --now");
         shop.workspace.run("status code --wait 1m");
 
-        shop.peers.iter_mut().for_each(|peer| peer.kill());
+        shop.peers.iter_mut().for_each(Node::kill);
         eventually("dead machines are no success", async || shop.status(" code").status == Some(1)).await;
         shop.workspace.run("status code --version 3");
     }

@@ -51,14 +51,13 @@ impl Generator {
 
     /// Applies each operation at once, because the next one depends on what has happened.
     pub(crate) fn drive(&mut self, runner: &mut Runner) {
-        let optional: [Kind; 11] = [
+        let optional: [Kind; 10] = [
             Self::push_set,
             Self::steer,
             Self::edit,
             Self::move_name,
             Self::hold,
             Self::drain,
-            Self::roll_back,
             Self::break_peer,
             Self::break_network,
             Self::break_service,
@@ -85,9 +84,31 @@ impl Generator {
                 self.pause(runner);
                 runner.apply(again);
             }
+            if let Push(part, flaw, _) = op
+                && self.rng.chance(1, if flaw == Good { 2 } else { 6 })
+            {
+                self.regret(runner, part);
+            }
         }
         self.pause(runner);
         runner.then(&[Settle, Repair, Verify]);
+    }
+
+    /// Rolls a push back. Then the operator or the CI job acts again.
+    fn regret(&mut self, runner: &mut Runner, part: Part) {
+        runner.apply(Wait(self.pick([2000, 30_000, 30_000])));
+        runner.apply(RollBack(part, self.pick([Direct, Direct, Now])));
+
+        for _ in 0..2 {
+            self.pause(runner);
+            runner.apply(self.pick([
+                Rerun(part, 0),
+                Rerun(part, 0),
+                Rerun(part, 1),
+                RollBack(part, Direct),
+                RollBack(part, Now),
+            ]));
+        }
     }
 
     /// Returns what an impatient operator types after `op`: the same command, perhaps with `--now`.
@@ -97,7 +118,7 @@ impl Generator {
             Push(part, _, how) => PushOld(part, 0, self.pick([how, Now])),
             PushOld(part, _, how) | Retry(part, how) => Retry(part, self.pick([how, Now])),
             Abort(part, how) => Abort(part, self.pick([how, Now])),
-            RollBack(part, how) => self.pick([RollBack(part, how), RollBack(part, Now), Rerun(part, 0)]),
+
             Restart | HurryRestart => self.pick([op, HurryRestart]),
             Hold(_) | Unhold | Drain(_) | Undrain | Resume | Pause(_) => op,
             _ => return None,
@@ -155,12 +176,6 @@ impl Generator {
             12 => Abort(self.part(), self.how()),
             _ => Resume,
         }
-    }
-
-    fn roll_back(&mut self) -> Op {
-        let part = self.pick([Code, Code, Code, Settings]);
-        let age = self.pick([0, 0, 1]);
-        self.pick([Push(part, Good, Direct), RollBack(part, Direct), RollBack(part, Now), Rerun(part, age)])
     }
 
     fn push_bad_candidate(&mut self) -> Op {
