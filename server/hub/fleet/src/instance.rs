@@ -20,6 +20,8 @@ pub(crate) struct Instance<'a> {
     pub(crate) machine: &'a Machine,
     pub(crate) records: Vec<&'a DeploymentReport>,
     pub(crate) reports: Vec<(&'a ServiceReport, &'a NameReport)>,
+    /// `None` for a name, in all its services.
+    service: Option<&'a str>,
     /// The names whose errors the caller may not see.
     hidden: &'a [NameKey],
 }
@@ -36,13 +38,14 @@ impl<'a> Instance<'a> {
             machine,
             records: Vec::from_iter(machine.records.get(&name)),
             reports: machine.reports_on(name).collect(),
+            service: None,
             hidden: &[],
         }
     }
 
     /// Returns `None` if the machine has none of `names` in the service. A legacy machine may never have said which
     /// service has a name, and then belongs to every one that does.
-    pub(crate) fn of_service(id: PeerId, machine: &'a Machine, service: &str, names: &[NameKey]) -> Option<Self> {
+    pub(crate) fn of_service(id: PeerId, machine: &'a Machine, service: &'a str, names: &[NameKey]) -> Option<Self> {
         let records = names.iter().filter_map(|name| machine.records.get(name));
         let records: Vec<_> = records.filter(|record| is_in(record, service)).collect();
         let reports = records.iter().flat_map(|record| machine.reports_on(record.name));
@@ -50,7 +53,14 @@ impl<'a> Instance<'a> {
 
         let is_unknown = |name| machine.info.deployments.contains(name) && !machine.records.contains_key(name);
         let may_belong = machine.is_legacy() && names.iter().any(is_unknown);
-        (may_belong || !records.is_empty()).then_some(Self { id, machine, records, reports, hidden: &[] })
+        (may_belong || !records.is_empty()).then_some(Self {
+            id,
+            machine,
+            records,
+            reports,
+            service: Some(service),
+            hidden: &[],
+        })
     }
 
     pub(crate) fn hiding(self, hidden: &'a [NameKey]) -> Self {
@@ -67,6 +77,17 @@ impl<'a> Instance<'a> {
 
     fn vitals(&self, name: NameKey) -> impl Iterator<Item = &'a Vitals> {
         self.reports_on(name).filter_map(|report| report.vitals.as_ref())
+    }
+
+    /// Returns whether the service cannot start yet. Another service of the same name may have started.
+    pub(crate) fn lacks_name(&self) -> bool {
+        self.records.iter().any(|record| self.is_incomplete(record))
+    }
+
+    fn is_incomplete(&self, record: &DeploymentReport) -> bool {
+        let mut own =
+            record.memberships.iter().filter(|it| self.service.is_none() || it.service.as_deref() == self.service);
+        own.any(|it| it.presence == Membership::Incomplete)
     }
 
     /// Returns all facts but the releases and what depends on the latest versions.
@@ -99,13 +120,11 @@ impl<'a> Instance<'a> {
             Presence::Offline => (HealthState::Offline, absence),
             Presence::Online if is_unread => {
                 let lacks_something = machine.has_condition(ConditionCode::ConfigInvalid);
-                let cannot_start = lacks_something && records.iter().any(|it| it.has(Membership::Incomplete));
+                let cannot_start = lacks_something && self.lacks_name();
                 let health = if cannot_start { HealthState::NotStarted } else { HealthState::Unknown };
                 (health, lacks_something.then(|| MISCONFIGURED.to_owned()))
             }
-            Presence::Online if records.iter().any(|it| it.has(Membership::Incomplete)) => {
-                (HealthState::NotStarted, None)
-            }
+            Presence::Online if self.lacks_name() => (HealthState::NotStarted, None),
             Presence::Online => {
                 let linked = records.iter().filter(|record| record.runs.is_some()).map(|record| self.check(record));
                 let worst = linked.min_by_key(|(health, reason)| (health.rank(), reason.is_none()));
@@ -204,7 +223,7 @@ impl<'a> Instance<'a> {
         let check = |record: &&DeploymentReport| {
             self.vitals(record.name).map(|it| it.check).max().unwrap_or_else(|| Check::from(&record.health))
         };
-        let running = self.records.iter().filter(|it| it.runs.is_some() && !it.has(Membership::Incomplete));
+        let running = self.records.iter().filter(|it| it.runs.is_some() && !self.is_incomplete(it));
         let worst = running.map(check).max()?;
         (self.machine.is_online() && worst != Check::Unknown).then_some(worst == Check::Passed)
     }

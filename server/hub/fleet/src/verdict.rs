@@ -1,7 +1,6 @@
 //! The one rule for a machine's verdict, in a name and in a service alike. It follows the facts that people see.
 
 use grapevine_control::wire::facts::{HealthState, MachineFacts};
-use grapevine_control::wire::service::Presence;
 use grapevine_control::wire::verdict::VerdictState;
 
 use crate::instance::Instance;
@@ -19,12 +18,11 @@ pub(crate) enum Uptake {
 }
 
 pub(crate) fn judge(
-    Instance { machine, records, .. }: &Instance<'_>,
+    instance @ Instance { machine, .. }: &Instance<'_>,
     facts: &MachineFacts,
     uptake: Uptake,
 ) -> VerdictState {
     let is_ill = matches!(facts.health, HealthState::Unhealthy | HealthState::NotResponding);
-    let lacks_name = || records.iter().any(|it| it.has(Presence::Incomplete));
 
     match (facts.health, uptake) {
         _ if facts.held && is_ill => VerdictState::Unhealthy,
@@ -37,7 +35,7 @@ pub(crate) fn judge(
         (HealthState::Stopped, _) => VerdictState::Stopped,
         (HealthState::Offline, _) => VerdictState::Offline,
         (HealthState::Unknown, _) if !machine.is_online() => VerdictState::Reconnecting,
-        (HealthState::NotStarted | HealthState::Unknown, _) if lacks_name() => VerdictState::Unstarted,
+        (HealthState::NotStarted | HealthState::Unknown, _) if instance.lacks_name() => VerdictState::Unstarted,
 
         (_, Uptake::Blocked) => VerdictState::Blocked,
         (_, Uptake::InRollout) => VerdictState::RollingOut,

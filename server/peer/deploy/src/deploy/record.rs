@@ -61,6 +61,10 @@ pub fn least_advanced(reports: &[&Report]) -> Option<TrialReport> {
     };
     let slowest = |a, b| match (&a, &b) {
         (Progress::Ready { .. }, Progress::Ready { .. }) => a.max(b),
+        // One service has left the candidate, for example with another name's failure. The other's pass is not the machine's.
+        (&Progress::Healthy { attempt }, Progress::Ended) | (Progress::Ended, &Progress::Healthy { attempt }) => {
+            Progress::Trying { attempt }
+        }
         _ => a.min(b),
     };
     Some(TrialReport { progress: trials().map(progress).reduce(slowest)?, ..newest.clone() })

@@ -2,7 +2,7 @@
 
 use grapevine_control::wire::facts::{ActivityOut, ActivityState, HealthState, Purpose};
 use grapevine_control::wire::order::DrainState;
-use grapevine_control::wire::slot::{NameReport, ServiceReport};
+use grapevine_control::wire::slot::{NameReport, Proof, ServiceReport};
 use grapevine_control::wire::wait::Wait;
 use grapevine_storage::store::releases::Release;
 use shared::ids::PeerId;
@@ -11,6 +11,8 @@ use shared::wire::fleet::RolloutState;
 use crate::delivery::Delivery;
 use crate::instance::Instance;
 use crate::machine::Machine;
+
+const NEVER_STARTED: &str = "the service has never started there, because its release has failed; push a fix";
 
 #[derive(Debug)]
 pub(crate) struct Part {
@@ -138,7 +140,15 @@ impl Part {
             name.vitals.as_ref().map_or(service.is_retry, |vitals| vitals.restart_error.is_some())
         };
         let is_due = instance.owes_restart(counter);
+
+        // A service whose first start has failed ignores the order, until a push repairs it.
+        let has_never_started = reports.iter().all(|(_, it)| it.live.is_none() && it.wants.is_none())
+            && reports.iter().any(|(_, it)| it.made.is_some_and(|made| made.proof == Proof::Failed));
+
         match instance.is_healthy() {
+            None if is_due && has_never_started && facts.activity.purpose != Purpose::Restart => {
+                Self::failed(Some(NEVER_STARTED.to_owned()))
+            }
             _ if is_due && reports.iter().any(has_failed) => Self::failed(facts.activity.error),
             Some(false) if !is_due => Self::failed(facts.reason.or(facts.activity.error)),
             Some(true) if !is_due && !reports.iter().any(|(_, it)| it.is_changing) => Self::idle(RolloutState::Done),

@@ -27,7 +27,9 @@ impl<H: Host> Sequence<H> {
         let until_ms = self.now_ms() + millis(scaled(RECALL));
         // The end of a drain arrives after the mark that revokes its slot.
         let is_settled = |it: &Self| it.has_new_mark() && (it.has_heard() || !it.state.maintenance.is_active());
-        while (self.lacks_orders() || (self.is_slot_in_doubt() && !is_settled(self)))
+        // A hold has ended the slot of a drained machine, but not its drain, which may have been lifted meanwhile.
+        let doubts_drain = |it: &Self| it.state.maintenance.is_active() && it.is_paced() && !it.has_heard();
+        while (self.lacks_orders() || doubts_drain(self) || (self.is_slot_in_doubt() && !is_settled(self)))
             && self.now_ms() < until_ms
             && !self[Id(0)].seen.is_stopping
         {

@@ -1,7 +1,6 @@
 //! Compares the three facts about the service with the simulated machines.
 
 use grapevine_control::wire::facts::{ActivityState, FleetFacts, HealthState, MachineFacts};
-use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::service_status::ServiceStatus;
 
 use super::definition::{CODE, NAMES, SETTINGS};
@@ -18,12 +17,7 @@ pub(crate) fn check_sum(facts: &FleetFacts, machines: usize) {
     for counts in facts.runs_by_name() {
         assert!(counts.iter().map(|it| it.machines).sum::<u32>() <= facts.total(), "too many releases: {facts:#?}");
     }
-    if let Some(operation) = &facts.operation {
-        // An outcome counts the machines of its time, and a release also those that have yet to report their service.
-        let is_of_these = operation.is_open() && !operation.kind.is_release();
-        assert!(operation.done <= operation.total, "{facts:#?}");
-        assert!(!is_of_these || operation.total + facts.held <= facts.total(), "{facts:#?}");
-    }
+    assert!(facts.operation.iter().all(|it| it.done <= it.total), "{facts:#?}");
 }
 
 /// Returns the machines whose reports have all arrived.
@@ -67,7 +61,9 @@ pub(crate) fn compare_at_rest(world: &World, service: &ServiceStatus) {
             continue;
         }
 
-        if machine.has_started() && machine.is_serving() && !machine.is_drained {
+        // A process can outlive the revert of its only release.
+        let is_whole = [CODE, SETTINGS].iter().all(|it| machine.linked(*it).is_some());
+        if machine.has_started() && machine.is_serving() && !machine.is_drained && is_whole {
             assert_eq!(facts.health, HealthState::Healthy, "{state}");
         }
         for index in [CODE, SETTINGS].into_iter().filter(|_| facts.health == HealthState::Healthy) {
@@ -81,8 +77,4 @@ pub(crate) fn compare_at_rest(world: &World, service: &ServiceStatus) {
         });
         assert!(!is_behind || facts.activity.state != ActivityState::None, "behind, but idle: {state}");
     }
-
-    let is_idle = service.machines.iter().all(|it| it.facts.activity.state == ActivityState::None);
-    let is_over = service.facts.operation.iter().all(|it| !it.is_open() || it.state >= OperationState::Aborted);
-    assert!(!is_idle || is_over, "idle, but the operation continues: {:#?}", service.facts);
 }

@@ -60,6 +60,10 @@ impl World {
             }
             Op::Hold(machine) => self.database.set_hold(self.peer(machine).id, true),
             Op::Unhold => self.unhold(),
+            // The API does not know a machine that is forgotten.
+            Op::Drain(machine)
+                if self.peer(machine).was_forgotten
+                    && !self.hosts[0].roster.machines().contains_key(&self.peer(machine).id) => {}
             Op::Drain(machine) => self.database.set_drain(self.peer(machine).id, true),
             Op::Undrain => self.undrain_all(),
             Op::HoldDead(machine, down_ms) => self.write_off(machine, down_ms, false),

@@ -74,7 +74,8 @@ impl Outcomes {
             self.failed_ms.insert(format!("web-{}", peer.id.0[0]), world.now_ms);
         }
 
-        for index in (0..=FLEET).filter(|it| is_excused(world, peer) || !peer.status.contains_key(it)) {
+        let is_removed = peer.definition.as_ref().is_some_and(|it| it.is_removed);
+        for index in (0..=FLEET).filter(|it| is_excused(world, peer) || is_removed || !peer.status.contains_key(it)) {
             self.apart_ms.insert((peer.id, index), world.now_ms);
         }
     }
@@ -93,7 +94,13 @@ impl Outcomes {
             let machine = peer.machine();
             let before = *self.reloads.entry((id, peer.id)).or_insert(machine.reloads);
             let has_service = peer.definition.as_ref().is_some_and(|it| it.policy.is_some() && !it.is_removed);
-            return machine.reloads > before || !machine.has_started() || !has_service || is_excused(world, peer);
+            // In a move, it reports its new paths, at which nothing has started.
+            let is_moving = machine.slots.iter().any(|it| it.target.removal.is_some());
+            return machine.reloads > before
+                || is_moving
+                || !machine.has_started()
+                || !has_service
+                || is_excused(world, peer);
         }
 
         let has_content = |index: usize| {
@@ -121,7 +128,7 @@ impl Outcomes {
             OperationOutcome::Failed if operation.failed.is_empty() => {
                 world.peers.iter().any(has_complied) || operation.machine.is_some()
             }
-            OperationOutcome::Failed => operation.failed.iter().all(has_failed),
+            OperationOutcome::Failed => operation.failed.iter().all(has_failed) || is_dropped(world, operation),
             OperationOutcome::Aborted => aborted.contains(&record.mark),
             OperationOutcome::Superseded => {
                 self.has_restored || world.database.journal.records.iter().any(is_successor)
@@ -146,14 +153,20 @@ pub(crate) fn check_shown(world: &World, shown: &Operation) {
     assert!(stored.outcome != OperationOutcome::Succeeded || is_finished, "it has reopened: {shown:#?}");
 }
 
-/// Once no machine has anything left to do, an operation is open only if a failure blocks it. An undrain awaits good health.
-pub(crate) fn check_at_rest(world: &World) {
-    let is_blocked = world.peers.iter().any(|peer| (0..=FLEET).any(|index| world.is_blocked(peer, index)));
-    for record in world.database.journal.records.iter().filter(|it| it.operation.is_open() && !is_blocked) {
-        let machine = record.operation.machine.as_ref().map(|it| world.peer(it.id.0[0]));
-        let is_ill = machine.is_some_and(|peer| peer.services().any(|it| it.health() != Some(true)));
+/// An undrain awaits good health. And unlike a real peer, a simulated one reports nothing of a name that it has dropped.
+fn may_stay_open(world: &World, operation: &Operation) -> bool {
+    let machine = operation.machine.as_ref().map(|it| world.peer(it.id.0[0]));
+    machine.is_some_and(|peer| peer.services().any(|it| it.health() != Some(true))) || is_dropped(world, operation)
+}
 
-        let shown = world.describe(record);
-        assert!(is_ill, "the {} gets no outcome: {}", shown.title(true), shown.progress(None));
-    }
+fn is_dropped(world: &World, operation: &Operation) -> bool {
+    let mut members = (0..=FLEET).filter(|it| operation.artifact(world.database.names[*it].file.as_str()).is_some());
+    members.any(|index| world.peers.iter().any(|peer| !peer.status.contains_key(&index)))
+}
+
+/// Once no machine has anything left to do, an operation stays open only if a failure blocks it. Returns any other.
+pub(crate) fn undecided(world: &World) -> Option<&Record> {
+    let is_blocked = world.peers.iter().any(|peer| (0..=FLEET).any(|index| world.is_blocked(peer, index)));
+    let mut records = world.database.journal.records.iter();
+    records.find(|it| it.operation.is_open() && !is_blocked && !may_stay_open(world, &it.operation))
 }

@@ -123,7 +123,8 @@ fn can_try(world: &World, index: usize) -> bool {
         // Its former path has had the trial, and the latest version fails at the new one.
         let is_moving = peer.machine().slots.iter().any(|it| it.target.removal.is_some()) && peer.has_failed(index);
         // A trial covers all services of the machine that have the name.
-        let is_incomplete = peer.services().any(|it| it.report(index).is_some_and(|it| !it.missing.is_empty()));
+        let is_incomplete =
+            peer.services().any(|it| it.report(index).is_some_and(|it| !it.missing.is_empty() || !it.has_started));
         (peer.is_reader || index != CODE)
             && !is_moving
             && !is_incomplete

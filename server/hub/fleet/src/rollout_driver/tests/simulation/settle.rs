@@ -99,7 +99,12 @@ impl Runner {
         }
         let service = self.service_status();
         facts::compare_at_rest(&self.world, &service);
-        outcomes::check_at_rest(&self.world);
+
+        let end_ms = self.world.now_ms + QUIET_MS;
+        while let Some(record) = outcomes::undecided(&self.world) {
+            assert!(self.world.now_ms < end_ms, "it gets no outcome: {:?}", self.world.describe(record));
+            self.tick();
+        }
     }
 
     /// A machine may stay blocked by a failed change. The remedy for that is a fix, which [`Self::repair`] pushes.

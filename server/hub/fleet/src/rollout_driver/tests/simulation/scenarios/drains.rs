@@ -47,6 +47,13 @@ fn machine_that_was_forgotten_while_drained_does_not_drain_again() {
 }
 
 #[test]
+fn held_machine_that_was_undrained_while_off_does_not_drain_again() {
+    let mut runner =
+        run(&[], &[Deployed, Drain(0), Until(0, Drains), Wait(1000), Hold(0), Wait(5000), HoldDead(0, 3000)]);
+    assert_eq!(runner.count(0, Drains, 10_000), 0);
+}
+
+#[test]
 fn port_is_closed_again_after_a_reboot() {
     let runner = run(&[PortDrain], &[Deployed, Drain(0), Until(0, Drains), Wait(5000), Reboot(0, 1000), Wait(10_000)]);
     assert!(runner.machine(0).is_drained);

@@ -63,3 +63,9 @@ fn path_that_never_had_a_release_does_not_make_the_health_unknown() {
 fn held_machine_is_no_part_of_a_drain() {
     run(&[], &[Wait(1600), Drain(0), Wait(5000), HoldDead(0, 20_000), Wait(50_000)]);
 }
+
+#[test]
+fn worker_that_cannot_start_leaves_the_health_of_the_shop_alone() {
+    let mut runner = run(&[Workers(1)], &[Until(0, Swaps), Exclude(0), Settle]);
+    assert_eq!(runner.service_status().machines[0].facts.health, HealthState::Healthy);
+}

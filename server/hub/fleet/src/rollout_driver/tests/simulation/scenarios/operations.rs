@@ -92,3 +92,9 @@ fn operation_without_a_machine_fails_and_is_watched_no_longer() {
     assert_eq!(runner.outcomes(), [Failed]);
     assert!(runner.world.database.journal.records.iter().all(|it| !it.is_watched));
 }
+
+#[test]
+fn restart_fails_if_the_service_has_never_started() {
+    let runner = run(&[], &[Push(Settings, FailsReload, Staged), Wait(FAILURE_MS), Restart, Wait(FAILURE_MS)]);
+    assert_eq!(runner.outcomes(), [Failed; 2]);
+}

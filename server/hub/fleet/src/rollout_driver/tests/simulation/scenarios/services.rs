@@ -38,3 +38,10 @@ fn unhealthy_worker_leaves_the_shop_live() {
 fn rollout_can_be_aborted_if_another_service_of_the_name_has_never_started() {
     run(&[Workers(1)], &[AddKey, Wait(30_000), Push(Code, Good, Staged), Settle]);
 }
+
+#[test]
+fn worker_does_not_pass_a_trial_that_the_shop_has_left() {
+    let mut runner =
+        run(&[Machines(3), ByHand, PortDrain, WebSockets, Workers(1)], &[Until(1, ReturnsSlot), Wait(1000)]);
+    runner.then(&[PushSet(Good, Good, Direct), Push(Code, Good, Staged), Push(Settings, Crashes, Staged), Settle]);
+}
