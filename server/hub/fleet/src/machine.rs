@@ -15,6 +15,7 @@ use grapevine_control::wire::deploy_status::Disk;
 use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::roster::{StoredMachine, Suffix};
+use grapevine_control::wire::service::Presence as Membership;
 use grapevine_control::wire::slot::{Change, NameReport, ServiceReport, SlotReport};
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{Order, Progress, RolloutId, progress_in};
@@ -163,6 +164,11 @@ impl Connected {
     }
 }
 
+/// A record has the oldest version of its services. If one of them cannot start, its health is that of the other's version.
+fn is_partly_started(record: &DeploymentReport) -> bool {
+    record.has(Membership::Incomplete) && record.has(Membership::Serving)
+}
+
 impl Machine {
     /// Creates an offline machine that is assumed to want every file.
     pub(crate) fn unreported() -> Self {
@@ -299,10 +305,21 @@ impl Machine {
 
     pub(crate) fn note_health(&mut self, record: &DeploymentReport) {
         let Some(runs) = record.runs.as_ref().filter(|runs| runs.rollout.is_none()) else { return };
+        let live = self.live.get(&runs.file).and_then(BTreeSet::last).filter(|_| is_partly_started(record));
+        let version = live.copied().unwrap_or(runs.version);
+
         if record.health > Health::Unknown && !record.hold.is_held {
-            self.unrecovered.insert(record.name, runs.version);
-        } else if record.health == Health::Passed && self.unrecovered.get(&record.name) == Some(&runs.version) {
+            self.unrecovered.insert(record.name, version);
+        } else if record.health == Health::Passed && self.unrecovered.get(&record.name) == Some(&version) {
             self.unrecovered.remove(&record.name);
+        }
+    }
+
+    /// The versions that are live can change while a record stays the same.
+    pub(crate) fn review_health(&mut self) {
+        let records: Vec<_> = self.records.values().filter(|it| is_partly_started(it)).cloned().collect();
+        for record in &records {
+            self.note_health(record);
         }
     }
 

@@ -47,6 +47,8 @@ impl Roster {
             now.entry(file).or_default().insert(version);
         }
         let before = std::mem::replace(&mut machine.live, now);
+        machine.review_health();
+
         let files = before.keys().chain(machine.live.keys());
         for file in files.filter(|file| before.get(*file) != machine.live.get(*file)) {
             self.unrecorded.live.insert((peer, file.clone()));

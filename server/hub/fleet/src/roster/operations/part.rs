@@ -145,13 +145,20 @@ impl Part {
         let has_never_started = reports.iter().all(|(_, it)| it.live.is_none() && it.wants.is_none())
             && reports.iter().any(|(_, it)| it.made.is_some_and(|made| made.proof == Proof::Failed));
 
-        match instance.is_healthy() {
-            None if is_due && has_never_started && facts.activity.purpose != Purpose::Restart => {
+        // A restart that fails may not reach the counter of every name.
+        let has_begun = reports.iter().any(|(_, it)| it.restarted >= Some(counter));
+
+        match facts.health {
+            _ if is_due && reports.iter().any(has_failed) => Self::failed(facts.activity.error),
+            HealthState::Unhealthy | HealthState::NotResponding if has_begun => {
+                Self::failed(facts.reason.or(facts.activity.error))
+            }
+            HealthState::Unknown if is_due && has_never_started && facts.activity.purpose != Purpose::Restart => {
                 Self::failed(Some(NEVER_STARTED.to_owned()))
             }
-            _ if is_due && reports.iter().any(has_failed) => Self::failed(facts.activity.error),
-            Some(false) if !is_due => Self::failed(facts.reason.or(facts.activity.error)),
-            Some(true) if !is_due && !reports.iter().any(|(_, it)| it.is_changing) => Self::idle(RolloutState::Done),
+            HealthState::Healthy | HealthState::NoCheck if !is_due && !reports.iter().any(|(_, it)| it.is_changing) => {
+                Self::idle(RolloutState::Done)
+            }
             _ => Self::busy(RolloutState::Fetching, facts.activity, Purpose::Restart),
         }
     }

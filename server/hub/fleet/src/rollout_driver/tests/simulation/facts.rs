@@ -61,8 +61,10 @@ pub(crate) fn compare_at_rest(world: &World, service: &ServiceStatus) {
             continue;
         }
 
-        // A process can outlive the revert of its only release.
-        let is_whole = [CODE, SETTINGS].iter().all(|it| machine.linked(*it).is_some());
+        // A process can outlive the revert of its only release, or run from a path that its name has left unchecked.
+        let is_whole = [CODE, SETTINGS]
+            .iter()
+            .all(|it| machine.linked(*it).is_some() && machine.report(*it).is_some_and(|it| it.has_started));
         if machine.has_started() && machine.is_serving() && !machine.is_drained && is_whole {
             assert_eq!(facts.health, HealthState::Healthy, "{state}");
         }

@@ -109,7 +109,10 @@ impl Outcomes {
             let content: ContentHash = subject.content_hash.parse().unwrap();
             let is_applied = match index {
                 FLEET => peer.definition.as_ref() == Some(&world.published[usize::from(content.0[1])]),
-                _ => peer.services().filter(|it| it.deploys(index)).all(|it| it.linked(index) == Some(content)),
+                _ => peer
+                    .services()
+                    .filter(|it| it.deploys(index))
+                    .all(|it| [it.linked(index), it.fallback(index)].contains(&Some(content))),
             };
             is_applied || is_apart
         };

@@ -98,3 +98,10 @@ fn restart_fails_if_the_service_has_never_started() {
     let runner = run(&[], &[Push(Settings, FailsReload, Staged), Wait(FAILURE_MS), Restart, Wait(FAILURE_MS)]);
     assert_eq!(runner.outcomes(), [Failed; 2]);
 }
+
+#[test]
+fn restart_fails_if_it_leaves_the_service_unhealthy_with_only_one_name_counted() {
+    let mut runner = run(&[ByHand], &[Push(Settings, Crashes, Staged), Wait(30_000), Push(Code, Good, Staged)]);
+    runner.then(&[Restart, Wait(150_000)]);
+    assert_eq!(runner.outcomes().last(), Some(&Failed));
+}

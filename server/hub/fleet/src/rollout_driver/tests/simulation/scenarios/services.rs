@@ -45,3 +45,9 @@ fn worker_does_not_pass_a_trial_that_the_shop_has_left() {
         run(&[Machines(3), ByHand, PortDrain, WebSockets, Workers(1)], &[Until(1, ReturnsSlot), Wait(1000)]);
     runner.then(&[PushSet(Good, Good, Direct), Push(Code, Good, Staged), Push(Settings, Crashes, Staged), Settle]);
 }
+
+#[test]
+fn illness_of_the_worker_counts_against_its_own_version_while_the_shop_cannot_start() {
+    let mut runner = run(&[Machines(2), Workers(2)], &[Exclude(0), Push(Code, Crashes, Staged)]);
+    runner.then(&[Push(Settings, FailsReload, Staged), Repair]);
+}
