@@ -12,7 +12,8 @@ streamed() { jq -es "$2" "$1.log" >/dev/null 2>&1; }
 
 # client_commands SERVER OTHER: only the client runs OTHER.
 client_commands() {
-    local other=$2 id machine
+    local other=$2 operator id machine
+    operator=$(operator_of "$1" "$2")
     start_service "$1" "$1" "$1"
     id=$(<code.id)
     machine=$(machine_id second)
@@ -38,8 +39,8 @@ client_commands() {
     reports '[.machines[].state] == ["live", "live", "live"]' "$other" status --service shop
     prints code "$other" trace code
     prints settings "$other" ls
-    prints Second "$other" history code
-    prints Second "$other" history shop
+    prints Second "$operator" history code
+    prints Second "$operator" history shop
     prints '^\+two' "$other" diff code 1 2
     prints 'max-parallel' "$other" policy code
     client "$other" pull code pulled --version 1 >>client.log
@@ -48,11 +49,11 @@ client_commands() {
     # The second rollback finds that version 2 has been left.
     operate "$other" rollback code --from 2
     operate "$other" rollback code --from 2
-    reports 'map(.version) == [3, 2, 1]' "$other" history code
+    reports 'map(.version) == [3, 2, 1]' "$operator" history code
     expect_service "$other" one one
     expect_reloads first second third
 
-    operate "$other" restart shop
+    operate "$operator" restart shop
     expect_reloads first second third
 
     prints held "$other" machines hold "$machine"

@@ -18,7 +18,14 @@ TOML
 }
 
 # client BINARY COMMAND...
-client() { "$@" --url "$URL" --user alice 2>>client.log; }
+client() (
+    # The upgrade step that keeps a script of the last release from waiting.
+    if [ "$1" = "$NEW" ]; then export GRAPEVINE_DETACH=true; fi
+    "$@" --url "$URL" --user alice 2>>client.log
+)
+
+# operator_of SERVER OTHER: prints the binary for history, restart and drain, whose client must not be newer than the server.
+operator_of() { if [ "$1" = "$NEW" ]; then echo "$2"; else echo "$1"; fi; }
 
 # reports FILTER BINARY COMMAND...: checks a successful command's JSON output with a jq filter.
 reports() {

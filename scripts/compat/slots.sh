@@ -10,7 +10,8 @@ has_steps() { [ "$(grep -c " $1$" steps)" = "$2" ]; }
 # sets_restarts_and_drains SERVER OTHER: the server and the peer "third" run one binary; the client and the others
 # run the other.
 sets_restarts_and_drains() {
-    local other=$2 drained
+    local other=$2 operator drained
+    operator=$(operator_of "$1" "$2")
     start_service "$1" "$other" "$1"
 
     echo two | tee code >settings
@@ -18,25 +19,25 @@ sets_restarts_and_drains() {
     expect_service "$other" two two
     expect_reloads first second third
 
-    operate "$other" restart shop
+    operate "$operator" restart shop
     expect_reloads first second third
 
     # The drained peer restarts with $NEW, and the rollback of the set waits for it.
     drained=$(machine_id second)
-    operate "$other" machines drain "$drained"
+    operate "$operator" machines drain "$drained"
     upgrade second
     eventually responds /services/shop '[.machines[] | select(.machine_state == "online").state] | sort == ["drained", "live", "live"]'
     reports '.version == 3' "$other" rollback settings
     eventually responds /services/shop 'any(.machines[]; .wait != null)'
     if grep -v '^second drain$' steps; then die "a machine has changed beside the drained one"; fi
 
-    operate "$other" machines undrain "$drained"
+    operate "$operator" machines undrain "$drained"
     expect_service "$other" one one
     expect_reloads first second third
 
     # No drain ends before all three have begun, so the restart must ignore max-parallel.
     touch stall-drain
-    client "$other" restart shop --now >>client.log
+    client "$operator" restart shop --now >>client.log
     eventually has_steps drain 3
     rm stall-drain
     eventually has_steps undrain 3

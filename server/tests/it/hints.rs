@@ -214,7 +214,7 @@ mod slow {
             wait.wait_for_log("waiting for mirror, which is stopped");
             wait
         });
-        let waits = ["status other", "push site --name alice/other"].map(start);
+        let waits = ["status other", "push site --name alice/other --min 100%"].map(start);
         let [warning, _] = waits.each_ref().map(|wait| wait.wait_for_log("waiting for mirror"));
 
         terminal.run(0, hint(&warning, "machines forget"));

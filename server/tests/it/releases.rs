@@ -77,7 +77,11 @@ pub(crate) async fn history_tells_who_published_what_and_how_it_went(fleet: &mut
     let rows = history(&workspace, "prod");
     assert_eq!(
         rows[..3],
-        ["v3 1 1 went live alice (rollback to v1)", "v2 0 1 went live alice staged", "- superseded alice direct"]
+        [
+            "v3 1 1 went live alice (rollback to v1) write-one",
+            "v2 0 1 went live alice staged",
+            "- superseded alice direct"
+        ]
     );
     assert!(
         rows[3].starts_with("- aborted: ") && rows[3].ends_with("bad alice (promoted from alice/staging v2) write-bad"),

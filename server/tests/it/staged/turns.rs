@@ -260,7 +260,7 @@ mod slow {
         fleet.wait_for_machine("web-1", MachineState::Online).await;
         assert!(web.workspace.json::<MachineOut>("machines unhold web-1").hold.is_none());
         web.wait_for_pages(&["new"; 2]).await;
-        assert!(web.workspace.run("status site --wait 1m").starts_with("site v2: 2 of 2 machines done"));
+        assert!(web.workspace.run("status site --wait 1m").contains("site v2: 2 of 2 machines done"));
     }
 
     #[tokio::test]

@@ -61,10 +61,10 @@ pub struct PromoteIn {
     /// Defaults to the message of that version.
     pub message: Option<String>,
     /// Publish the content although a rollback has withdrawn it from the target.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
     /// Let an empty file replace a deployed one.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
 }
 

@@ -37,10 +37,10 @@ pub struct SetIn {
     #[serde(default)]
     pub now: bool,
     /// Publish the set although a rollback has withdrawn all its new contents.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
     /// Let a file replace a directory, or a directory a file.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_kind_change: bool,
 }
 
