@@ -30,6 +30,7 @@ holds_and_turns() {
     expect_live second version-1 "$hooks"
 
     reports '.hold == null' "$other" machines unhold "$held"
+    echo fixed >site/index.html
     reports '.version == 4 and .wait.complete' "$other" push site --now --wait "$TIMEOUT_SECONDS"
     diff -r site second-live/ || die "second has not caught up after its hold"
     stop first second third bridge server
