@@ -65,7 +65,13 @@ fn held_machine_is_no_part_of_a_drain() {
 }
 
 #[test]
-fn worker_that_cannot_start_leaves_the_health_of_the_shop_alone() {
-    let mut runner = run(&[Workers(1)], &[Until(0, Swaps), Exclude(0), Settle]);
-    assert_eq!(runner.service_status().machines[0].facts.health, HealthState::Healthy);
+fn shop_that_cannot_start_leaves_the_health_of_the_worker_alone() {
+    let mut runner = run(&[Workers(1)], &[Until(0, Checks), KillIn(0, 2, 1000), Wait(400), Exclude(0), Wait(40_000)]);
+    let parts = [ServicePart { name: NAMES[Code as usize].clone(), release: None, is_visible: true }];
+    let health = |service| {
+        runner.world.hosts[0].roster.service_status(service, &parts, &[], ServiceDetail::Machines).machines[0]
+            .facts
+            .health
+    };
+    assert_eq!(["shop", "worker"].map(health), [HealthState::NotStarted, HealthState::Healthy]);
 }
