@@ -305,7 +305,7 @@ impl Machine {
 
     pub(crate) fn note_health(&mut self, record: &DeploymentReport) {
         let Some(runs) = record.runs.as_ref().filter(|runs| runs.rollout.is_none()) else { return };
-        let live = self.live.get(&runs.file).and_then(BTreeSet::last).filter(|_| is_partly_started(record));
+        let live = if is_partly_started(record) { self.live.get(&runs.file).and_then(BTreeSet::last) } else { None };
         let version = live.copied().unwrap_or(runs.version);
 
         if record.health > Health::Unknown && !record.hold.is_held {

@@ -17,7 +17,7 @@ use super::snapshot::{Snapshot, Surface, add};
 use super::{PACKAGING, Release, V0_7, assert_contains, elements, fields};
 use crate::support::app::App;
 
-/// What the recorded operations have replaced: a subject, the start of its items, and words of the upgrade step.
+/// The OpenAPI entries that were removed on purpose. Each has its schema, a prefix of its items, and a quote from its upgrade step.
 const REPLACED: [(&str, &str, &str); 5] = [
     ("OperationKind", "$=rollout", "replace `rollout` and `update`"),
     ("OperationKind", "$=update", "replace `rollout` and `update`"),

@@ -126,7 +126,8 @@ async fn mistakes_that_would_deploy_nothing_or_the_wrong_thing_fail() {
         (fleet.request(Method::POST, "/files").multipart(form("env", b"A=2")), 409, "PUT /names/env"),
     ] {
         let response = request.send().await.unwrap();
-        let (status, problem) = (response.status(), response.text().await.unwrap());
+        let status = response.status();
+        let problem = response.text().await.unwrap();
         assert!(status == expected && problem.contains(advice), "{status}: {problem}");
     }
     assert_problem(fleet.get_response("/operations/op-1").await, 404, "not-found").await;

@@ -2,7 +2,7 @@
 
 use crate::wire::operation::{Operation, OperationKind, Subject};
 
-/// What the operations of a file, newest first, say about one content. They outlive the hash of a pruned version.
+/// One content hash, and the operations of its file, newest first. An operation keeps the hash after its version is pruned.
 #[derive(Debug, Clone, Copy)]
 pub struct Trail<'a> {
     pub operations: &'a [Operation],

@@ -117,9 +117,10 @@ impl Instance<'_> {
         let has_order = counter.is_some_and(|counter| self.owes_restart(counter)) || machine.drain().is_some();
         let of_orders = if has_order { Uptake::Behind } else { Uptake::Current };
         let state = verdict::judge(self, facts, uptakes.first().map_or(of_orders, |(it, _)| of_orders.min(*it)));
-        let detail = uptakes.iter().find_map(|(uptake, part)| {
-            part.explain(self, state).filter(|_| state != VerdictState::Failed || *uptake == Uptake::Failed)
-        });
+        if state == VerdictState::Failed {
+            uptakes.retain(|(uptake, _)| *uptake == Uptake::Failed);
+        }
+        let detail = uptakes.iter().find_map(|(_, part)| part.explain(self, state));
 
         ServiceMachine {
             id: *id,

@@ -37,7 +37,7 @@ pub(crate) struct Runner {
     runtime: Runtime,
 }
 
-/// What the operator believes.
+/// The checker's own record of withdrawn content, which is independent of the rule under test.
 #[derive(Default)]
 pub(crate) struct Withdrawals {
     /// The version of the rollback that has replaced each content of a name.
