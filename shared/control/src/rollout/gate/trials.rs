@@ -122,7 +122,18 @@ impl<'a> Gate<'a> {
                 }
             }
         }
-        mutual_failure(&failed).or(obstacle)
+        mutual_failure(&failed).or(obstacle).or_else(|| self.holder_before(names, observations))
+    }
+
+    /// Finds a holder that keeps a machine from the turn of another name, which its candidate waits for.
+    fn holder_before(&self, names: &[NameKey], observations: &Observations) -> Option<Arc<Wait>> {
+        let deferred = observations.online.iter().filter(|(_, it)| it.course == Course::Deferred);
+        let waits = deferred.filter_map(|(id, _)| self.view.machines.get_key_value(id)).flat_map(|(id, seen)| {
+            let others = services_of(seen, names).flat_map(|(service, _)| &service.names);
+            others.filter_map(move |other| self.findings.turns.get(&other.name)?.get(id))
+        });
+        let is_holder = |reason| matches!(reason, WaitReason::Drained | WaitReason::Offline | WaitReason::Failed);
+        waits.filter(|wait| is_holder(wait.reason)).max().cloned()
     }
 
     /// A trial needs the slots of all the machine's services that have the name. It gets them at once, because two machines

@@ -1,5 +1,8 @@
 //! Changes that must end, or wait with a remedy that ends them.
 
+use grapevine_control::wire::wait::WaitReason;
+
+use super::super::definition::{CODE, KEYS};
 use super::*;
 
 #[test]
@@ -90,4 +93,15 @@ fn correction_frees_a_machine_that_applies_a_failed_configuration() {
             Settle,
         ],
     );
+}
+
+/// web-0 cannot undrain, and gets neither name. web-1 needs a turn for the settings before it can try the code.
+#[test]
+fn rollout_names_the_failed_holder_that_blocks_the_name_which_its_candidate_awaits() {
+    let mut runner = run(&[Machines(2), After], &[Deployed, FailUndrains(FOR_EVER), Push(Settings, Good, Direct)]);
+    runner.then(&[Until(0, GivesUp), Withhold(0, Settings, FOR_EVER), Push(Settings, Good, Direct)]);
+    runner.then(&[Exclude(0), Push(Code, Good, Staged), Wait(10_000)]);
+
+    let wait = runner.world.hosts[0].roster.blockage(KEYS[CODE], true).unwrap();
+    assert_eq!((wait.reason, wait.machines), (WaitReason::Failed, vec!["web-0".to_owned()]));
 }
