@@ -20,7 +20,7 @@ pub(crate) const CONFIG_FROM: &str = "config-from";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeploymentReport {
     pub name: NameKey,
-    /// The version or candidate that the symlink leads to.
+    /// The version or candidate that the symlink leads to, unless an earlier use of the path has left it.
     pub runs: Option<Content>,
     pub activity: Activity,
     pub health: Health,

@@ -86,7 +86,7 @@ pub struct NameReport {
     pub made: Option<Made>,
     /// The version that has failed here outside a rollout.
     pub rejected: Option<Version>,
-    /// The service's restart counter at the name's latest reload. `None` if it has no `reload`, or knows no counter.
+    /// The service's restart counter at the name's latest reload. `None` if it has no release or no `reload`, or knows no counter.
     pub restarted: Option<u64>,
     /// The version whose ties it needs to know.
     pub inquires: Option<Version>,

@@ -14,7 +14,7 @@ pub struct Vitals {
     pub has_check: bool,
     /// Whether the running check is overdue, or the latest one has run into its timeout.
     pub is_silent: bool,
-    /// The linked release. A candidate has the number that it would become.
+    /// The linked release, unless an earlier use of the path has left it. A candidate has the number that it would become.
     pub version: Option<Version>,
     pub is_candidate: bool,
     pub has_drifted: bool,

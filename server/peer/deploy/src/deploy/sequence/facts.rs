@@ -1,6 +1,7 @@
 //! Gathers the facts for each of the planner's decisions. Neither this module nor its children change anything.
 
 use grapevine_control::wire::deploy_report::Health;
+use grapevine_control::wire::slot::Cause;
 
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::check::CheckId;
@@ -115,11 +116,21 @@ impl<H: Host> Sequence<H> {
         let deployments = |name| self.ids().filter(|it| self[*it].target.name() == name).map(awaited).collect();
 
         want::Version {
+            awaits_restart: self.other_paths(id).any(|other| self.is_restarting(other))
+                && !self.is_urgent(Move { id, duty: None }),
             is_backing_off: self.round_ms < self[id].attempts.retry.due_ms,
             lacks_names: !self.missing(id).is_empty(),
             is_any_downloading: self.sharing_check(id).any(|other| self.is_downloading(other)),
             awaited: self.awaited(id).iter().map(deployments).collect(),
         }
+    }
+
+    /// Returns whether an operator's restart of the deployment is about to ask for its turn, or has yet to end.
+    fn is_restarting(&self, id: Id) -> bool {
+        if self.is_between_changes() {
+            return self[id].due_restart().is_some() && self.duty(id) == Some(Duty::Reload);
+        }
+        self.is_changing(id) && self[id].state.made.is_some_and(|made| matches!(made.change.cause, Cause::Order(_)))
     }
 
     fn set_facts(&self, id: Id) -> want::Set {
@@ -209,7 +220,7 @@ impl<H: Host> Sequence<H> {
     }
 
     pub(super) fn drain(&self) -> Drain {
-        let is_ordered = self.latest_drain_mark().is_held;
+        let is_ordered = self.latest_drain_mark().is_held && !self.has_missed_undrain();
         if self.state.maintenance.is_active() {
             return if is_ordered { Drain::Nothing } else { Drain::Lifted };
         }

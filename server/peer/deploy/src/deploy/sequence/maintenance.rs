@@ -16,8 +16,10 @@ use crate::deploy::sequence::version::OUTAGE_BACKOFF;
 
 impl<H: Host> Sequence<H> {
     /// Stores the operator's latest order, so that it applies without a server. Maintenance is over once the service is back.
+    ///
+    /// A drain that follows a missed undrain is stored only once the earlier drain has ended, so that a crash cannot join them.
     pub(super) fn remember_drain(&mut self) {
-        let mark = self.latest_drain_mark();
+        let mark = if self.has_missed_undrain() { self.drain_mark() } else { self.latest_drain_mark() };
         for member in self.members.iter_mut().filter(|member| member.is_usable()) {
             member.state.drain = (mark != HoldMark::default()).then_some(mark);
         }

@@ -270,9 +270,13 @@ impl<H: Host> Member<H> {
         self.current().into_iter().chain(known).find(|release| self.link.leads_to(release))
     }
 
-    /// Returns whether it has a symlink that is not left over from an earlier use of the path.
+    /// Returns the linked release, unless the symlink is left over from an earlier use of the path.
+    pub(super) fn in_use(&self) -> Option<&Release> {
+        self.current().and(self.linked())
+    }
+
     pub(super) fn is_in_use(&self) -> bool {
-        self.linked().is_some() && self.current().is_some()
+        self.in_use().is_some()
     }
 
     /// Returns whether the service has been asked to run a release of this deployment.

@@ -431,7 +431,8 @@ impl Situation {
     fn needed_by(&self, scope: &dyn Fn(&Name) -> bool) -> Vec<(Id, &Name)> {
         let (mut needed, mut others): (Vec<_>, Vec<_>) = self.names().partition(|(_, name)| scope(name));
         let waits_for = |name: &Name, &(id, other): &(Id, &Name)| {
-            let is_leaving = other.duty == Some(Duty::Withdraw);
+            let is_of_same_rollout = name.partners.iter().any(|it| it.id == id && it.is_exact);
+            let is_leaving = other.duty == Some(Duty::Withdraw) || is_of_same_rollout;
             name.want.as_ref().is_some_and(|want| want.after.contains(&id) || (is_leaving && want.beside.contains(&id)))
         };
         while let Some(next) = others.iter().position(|other| needed.iter().any(|(_, name)| waits_for(name, other))) {

@@ -67,6 +67,8 @@ impl<H: Host> Sequence<H> {
                 member.state.service = None;
                 // A fleet configuration that adds it again would otherwise fail without an attempt.
                 member.forget_rejections();
+                // The restarts until then are not for it.
+                member.state.restarted = None;
             }
         }
         ended.into_iter().map(|id| Arc::clone(&self[id].target)).collect()
@@ -93,7 +95,10 @@ impl<H: Host> Sequence<H> {
                 let has_left =
                     self.other_paths(id).any(|other| self[other].is_in_use() && !self[other].state.must_reload);
                 let may_write = member.linked().is_some() && !member.target.shared.is_empty() && !has_left;
-                member.has_run() || may_write || !self.is_superseded(id)
+                // The new path may never get a release, so this one waits for that only if it may have something to pass on:
+                // a release, shared data, or the only record of the service's policy.
+                let is_needed = member.is_in_use() || !member.target.shared.is_empty() || !self.has_started(id);
+                member.has_run() || may_write || (is_needed && !self.is_superseded(id))
             }
         };
         let has_work = self.duty(id).is_some() || self.drain() == Drain::Due(id);

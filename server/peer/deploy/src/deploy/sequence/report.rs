@@ -138,7 +138,7 @@ impl<H: Host> Sequence<H> {
         Report {
             link: member.link.clone(),
             live: member.state.live_release(),
-            runs: member.linked().map(|it| Content { file: it.file.clone(), version: it.version, rollout }),
+            runs: member.in_use().map(|it| Content { file: it.file.clone(), version: it.version, rollout }),
             activity: if is_soaking { member.activity.max(Activity::Activating) } else { member.activity },
             drift: member.attempts.drift.clone(),
             outcome: member.seen.version.as_ref().and_then(|goal| self.outcome(id, goal)),

@@ -2,11 +2,17 @@
 
 use crate::deploy::sequence::host::Host;
 use crate::deploy::sequence::member::Member;
+use crate::deploy::target::Removal;
 
 impl<H: Host> Member<H> {
-    /// Returns the declared service, if restarting it means anything for this deployment.
+    /// Returns the declared service, if restarting it means anything for this deployment. After a failed move, the service
+    /// still runs from the former path.
     fn restartable(&self) -> Option<&str> {
-        let can_restart = self.target.deployment.reload.is_some() && self.target.removal.is_none();
+        let is_used = match self.target.removal {
+            None => self.current().is_some(),
+            Some(removal) => removal == Removal::Moved && self.has_run(),
+        };
+        let can_restart = is_used && self.target.deployment.reload.is_some();
         if can_restart { self.target.service_name() } else { None }
     }
 
@@ -30,7 +36,7 @@ impl<H: Host> Member<H> {
 
     /// A restart from before the machine had the service is not for it. So the first counter that it hears asks for nothing.
     pub(super) fn adopt_restart_counter(&mut self) {
-        if self.is_usable() && self.current().is_some() && (self.restarted().is_none() || !self.is_active()) {
+        if self.is_usable() && (self.restarted().is_none() || !self.is_active()) {
             self.note_restart();
         }
     }

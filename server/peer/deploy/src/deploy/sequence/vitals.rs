@@ -18,7 +18,7 @@ impl<H: Host> Sequence<H> {
         let now_ms = self.now_ms();
         let is_overdue = check.is_overdue(now_ms);
         let step = self.step(id);
-        let is_own = member.activity != Activity::Idle || self.is_changing(id);
+        let is_own = member.activity != Activity::Idle || (self.is_changing(id) && member.is_in_use());
 
         // A start that goes well needs no report every second. A fleet configuration has no `timeout` of its own.
         let awaits_pass =
@@ -30,7 +30,7 @@ impl<H: Host> Sequence<H> {
             check: Check::from(&self.health(id)),
             has_check: member.target.has_probe() || (member.target.has_units() && !member.seen.lacks_process),
             is_silent: is_overdue || check.is_hung,
-            version: member.linked().map(|release| release.version),
+            version: member.in_use().map(|release| release.version),
             is_candidate: member.linked_rollout().is_some(),
             has_drifted: member.attempts.drift.is_some(),
             step,

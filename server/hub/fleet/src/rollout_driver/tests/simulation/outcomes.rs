@@ -94,13 +94,7 @@ impl Outcomes {
             let machine = peer.machine();
             let before = *self.reloads.entry((id, peer.id)).or_insert(machine.reloads);
             let has_service = peer.definition.as_ref().is_some_and(|it| it.policy.is_some() && !it.is_removed);
-            // In a move, it reports its new paths, at which nothing has started.
-            let is_moving = machine.slots.iter().any(|it| it.target.removal.is_some());
-            return machine.reloads > before
-                || is_moving
-                || !machine.has_started()
-                || !has_service
-                || is_excused(world, peer);
+            return machine.reloads > before || !machine.has_started() || !has_service || is_excused(world, peer);
         }
 
         let has_content = |index: usize| {

@@ -67,6 +67,17 @@ impl<H: Host> Sequence<H> {
         self[Id(0)].seen.orders.drain.max(self.drain_mark())
     }
 
+    /// Returns whether the service's maintenance belongs to an earlier drain than the latest, and has no slot to pass on.
+    ///
+    /// Suppose that web-1 dies while it is drained, and is undrained and forgotten, so that web-2 gets the slot. If the operator
+    /// drains web-1 again before its peer has heard of that, it must not continue its old drain beside web-2.
+    pub(crate) fn has_missed_undrain(&self) -> bool {
+        self.state.maintenance.is_active()
+            && self.state.slot.is_none()
+            && self.is_paced()
+            && self.latest_drain_mark() > self.drain_mark()
+    }
+
     /// Returns whether `--now` covers a move.
     pub(crate) fn is_urgent(&self, part: Move) -> bool {
         let Member { seen, target, key, .. } = &self[part.id];

@@ -74,7 +74,7 @@ fn must_reload(facts: Facts, current: Current) -> bool {
     let is_unread = current.must_reload && !current.awaits_repair;
     let must_retry = current.is_unproven && current.fails_to_start;
     let is_due = match facts.removal {
-        Some(_) => is_unread && current.has_run && !current.has_reload_failed,
+        Some(_) => current.must_restart || (is_unread && current.has_run && !current.has_reload_failed),
         None => is_unread || must_retry || current.must_restart || current.is_unlinked,
     };
     is_due && !facts.lacks_names
@@ -161,14 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn removed_deployment_gets_one_reload_to_finish_its_change() {
+    fn removed_deployment_is_reloaded_only_to_finish_its_change_or_for_a_restart() {
         let unread = Current { must_reload: true, ..live() };
         let removed = |current| Facts { removal: MOVED, ..serving(current) };
         check([
             (removed(unread), RELOAD),
             (removed(Current { has_reload_failed: true, ..unread }), None),
             (removed(Current { has_run: false, ..unread }), None),
-            (removed(Current { is_unlinked: true, must_restart: true, ..live() }), None),
+            (removed(Current { is_unlinked: true, ..live() }), None),
+            (removed(Current { must_restart: true, ..live() }), RELOAD),
         ]);
     }
 }

@@ -30,9 +30,13 @@ pub(crate) struct Trial {
 }
 
 #[derive(Debug, Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
 pub(crate) struct Version {
     /// Whether the pause after a failed attempt has yet to end.
     pub(crate) is_backing_off: bool,
+    /// Whether the name's former path must restart first. A slot covers a name at all its paths, so the restart's
+    /// turn would also let a halted move through.
+    pub(crate) awaits_restart: bool,
     /// Whether the service lacks other names for its first start.
     pub(crate) lacks_names: bool,
     /// Whether new content of any name of the service is on its way.
@@ -116,7 +120,7 @@ impl Version {
     /// Returns the deployments that must change with it, or `None` if it must wait.
     fn after(&self) -> Option<Vec<Id>> {
         // The versions of a service may work only together.
-        if self.is_backing_off || (self.is_any_downloading && !self.lacks_names) {
+        if self.is_backing_off || self.awaits_restart || (self.is_any_downloading && !self.lacks_names) {
             return None;
         }
         let may_join = |it: &&Awaited| !it.is_unsettled || it.is_tied;
@@ -145,9 +149,10 @@ mod tests {
             (false, true, true, Some(Origin::Early)),
             (true, false, true, None),
         ] {
-            let version = Version { is_backing_off, lacks_names, is_any_downloading, awaited: Vec::new() };
+            let version = Version { is_backing_off, lacks_names, is_any_downloading, ..Version::default() };
             assert_eq!(of_version(version.clone()).map(|it| it.origin), origin, "{version:?}");
         }
+        assert!(of_version(Version { awaits_restart: true, ..Version::default() }).is_none());
     }
 
     #[test]

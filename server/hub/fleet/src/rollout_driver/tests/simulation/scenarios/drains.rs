@@ -53,6 +53,24 @@ fn held_machine_that_was_undrained_while_off_does_not_drain_again() {
     assert_eq!(runner.count(0, Drains, 10_000), 0);
 }
 
+/// The other machine has had its slot since. It is back only long enough for the servers to list it again.
+#[test]
+fn machine_that_has_lost_its_slot_and_missed_an_undrain_asks_before_its_next_drain() {
+    let mut runner = run(&[Machines(2)], &[Deployed, Drain(0), Drain(1), Wait(30_000), ForgetDead(0, 10_000)]);
+    runner.then(&[Wait(10_000), Stop(0, 40_000), Wait(30_000), Drain(0), Wait(30_000)]);
+    assert_eq!([0, 1].map(|it| runner.machine(it).is_serving()), [true, false]);
+
+    runner.change(|world| world.database.set_drain(world.peer(1).id, false));
+    runner.apply(Wait(10_000));
+    assert_eq!([0, 1].map(|it| runner.machine(it).is_serving()), [false, true]);
+}
+
+#[test]
+fn machine_that_has_missed_an_undrain_stays_drained_in_its_slot() {
+    let mut runner = run(&[], &[Deployed, Drain(0), Wait(5000), Kill(0, 3000), Undrain, Wait(1000), Drain(0)]);
+    assert_eq!(runner.count(0, Undrains, 20_000), 0);
+}
+
 #[test]
 fn port_is_closed_again_after_a_reboot() {
     let runner = run(&[PortDrain], &[Deployed, Drain(0), Until(0, Drains), Wait(5000), Reboot(0, 1000), Wait(10_000)]);

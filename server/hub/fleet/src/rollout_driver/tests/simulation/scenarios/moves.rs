@@ -58,3 +58,38 @@ fn machine_gets_no_further_trial_while_its_former_path_has_left_the_rollout() {
     runner.then(&[PushOld(Settings, 0, Now), Until(1, Checks), Move(Code, 1), Push(Settings, Good, Staged)]);
     runner.then(&[Until(0, Undrains), Move(Settings, 2), Settle]);
 }
+
+#[test]
+fn symlink_from_an_earlier_use_of_a_path_is_not_shown_as_running() {
+    let mut runner = run(&[], &[Deployed, Push(Code, Good, Direct), Move(Code, 1), Until(0, ReturnsSlot), Wait(5000)]);
+    runner.then(&[Move(Code, 0), Push(Code, FailsCheck, Direct), Settle]);
+
+    let machine = runner.service_status().machines.remove(0);
+    for runs in [machine.facts.runs, machine.runs] {
+        assert_eq!(runs.iter().find(|it| it.name == "ci/site").unwrap().version, 2);
+    }
+}
+
+/// It would otherwise stay in a service that the definition no longer has.
+#[test]
+fn former_path_without_a_release_ends_at_once() {
+    let runner = run(&[], &[Deployed, AddKey, Wait(1000), Move(Key, 1), Undeclare, Settle]);
+    assert_eq!(runner.world.hosts[0].roster.service_names().len(), 0);
+}
+
+#[test]
+fn restart_takes_no_halted_move_along() {
+    for restart in [&[Restart][..], &[Restart, HurryRestart]] {
+        let mut runner = run(&[Machines(2)], &[Deployed, FailStarts(5000), Move(Code, 1), Wait(2 * FAILURE_MS)]);
+        runner.then(restart);
+        assert!(!runner.ever(20_000, |it| it.report(1, Code).runs.is_some()));
+        assert_eq!(runner.machine(1).reloads, 2);
+    }
+}
+
+#[test]
+fn name_that_is_added_again_owes_no_restart_from_its_absence() {
+    let mut runner = run(&[], &[Deployed, AddKey, Push(Key, Good, Direct), Deployed, RemoveKey, Wait(5000)]);
+    runner.then(&[Restart, Wait(10_000), AddKey]);
+    assert_eq!(runner.count(0, Reloads, 20_000), 0);
+}

@@ -105,3 +105,18 @@ fn restart_fails_if_it_leaves_the_service_unhealthy_with_only_one_name_counted()
     runner.then(&[Restart, Wait(150_000)]);
     assert_eq!(runner.outcomes().last(), Some(&Failed));
 }
+
+#[test]
+fn restart_does_not_wait_for_a_name_whose_first_release_was_unlinked() {
+    let mut runner = run(&[], &[Deployed, AddKey, Push(Key, NeverStarts, Direct), Wait(2 * FAILURE_MS), Restart]);
+    assert_eq!(runner.count(0, Reloads, 10_000), 1);
+    assert_eq!(runner.outcomes(), [Failed, Succeeded]);
+}
+
+#[test]
+fn restart_reaches_a_service_whose_moves_have_all_failed() {
+    let mut runner = run(&[], &[Deployed, FailStarts(5000), Move(Code, 1), Move(Settings, 1), Wait(2 * FAILURE_MS)]);
+    runner.apply(Restart);
+    assert_eq!(runner.count(0, Reloads, 10_000), 1);
+    assert_eq!(runner.outcomes(), [Succeeded]);
+}

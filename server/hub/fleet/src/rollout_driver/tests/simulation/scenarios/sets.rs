@@ -118,3 +118,12 @@ fn first_version_is_no_base_if_its_partner_would_revert_to_an_earlier_one() {
         ],
     );
 }
+
+/// The machine has no live release, so the settings cannot go back, and their own turn would wait for the trial's slot.
+#[test]
+fn trial_takes_along_the_version_that_replaces_the_rest_of_an_earlier_set() {
+    let mut runner = run(&[Limits(PAUSING), Tables], &[PushSet(Good, Good, Direct), PushSet(Good, Good, Staged)]);
+    runner.then(&[Until(0, ReturnsSlot), Push(Code, Good, Staged), Push(Settings, Good, Direct)]);
+    assert_eq!(runner.count(0, Drains, 10_000), 1);
+    runner.apply(Settle);
+}
