@@ -16,7 +16,7 @@ use crate::args::values::{DEFAULT_WAIT, version};
 #[derive(Debug, Clone, Args)]
 pub struct Status {
     /// File ID, name or `OWNER/NAME`. Several files with that name are listed with their IDs. If there is
-    /// none, it may name a service. If machines deploy it, their health decides. Defaults to all services and files.
+    /// none, it may name a service or an operation. If machines deploy the file, their health decides. Defaults to all services and files.
     #[arg(value_name = "FILE", value_parser = NonEmptyStringValueParser::new(), env = "GRAPEVINE_STATUS_FILE")]
     pub file: Option<String>,
     /// Show this service instead. Succeeds if it is started, current and healthy on every machine, and all are online.

@@ -30,8 +30,10 @@ pub(super) async fn run(flags: Status) -> anyhow::Result<()> {
     if let Some(file) = &file {
         let found = match wait.matches(file).await {
             Err(ClientError::Unresolved(problem)) if version.is_none() => {
-                return of_service(&wait, wait.service_instead(file, problem).await.map_err(classify_lookup)?, json)
-                    .await;
+                return match (wait.service_instead(file, problem).await, file.parse()) {
+                    (Err(_), Ok(id)) => of_operation(&wait, id, json).await,
+                    (service, _) => of_service(&wait, service.map_err(classify_lookup)?, json).await,
+                };
             }
             found => found.map_err(classify_lookup)?,
         };

@@ -4,6 +4,7 @@
 //! A frame is a 32-bit big-endian length and a postcard-encoded message, whose first byte is its kind. Receivers ignore
 //! unknown kinds and trailing bytes, so later versions can append both.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -87,6 +88,12 @@ impl PartialOrd for NameKey {
     #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
+    }
+}
+
+impl fmt::LowerHex for NameKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
     }
 }
 

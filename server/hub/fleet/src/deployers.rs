@@ -4,11 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::condition_code::ConditionCode;
+use grapevine_control::wire::operation::OperationMachine;
+use grapevine_storage::store::operations::Deployer;
 use shared::format::printable;
 use shared::ids::{FileId, PeerId};
 use shared::wire::status::NameKey;
 
 use crate::Fleet;
+use crate::machine::Machine;
+
+impl Machine {
+    pub(crate) fn as_deployer(&self, id: PeerId) -> Deployer {
+        let machine = OperationMachine { id, name: printable(&self.name) };
+        Deployer { machine, deployments: self.info.deployments.clone() }
+    }
+}
 
 impl Fleet {
     /// Returns the machines whose last known configuration deploys `name`.

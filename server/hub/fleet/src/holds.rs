@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use grapevine_control::wire::operation::{OperationId, OperationMachine};
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::turn::{Hold, HoldMark};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
@@ -31,11 +31,11 @@ impl Fleet {
     /// Begins or ends a hold, and waits briefly for the machine to confirm. The store chooses the hold's time. Returns the
     /// operation, unless there was no hold to end.
     pub async fn set_hold(&self, store: &Store, id: PeerId, hold: Hold) -> Result<Option<OperationId>, HoldError> {
-        let (known, name) = self.update(|roster| {
+        let (known, deployer) = self.update(|roster| {
             let machine = roster.listed_machine(id).ok_or(HoldError::NotFound)?;
             let name = printable(&machine.name);
             if !hold.mark.is_held || !machine.info.deployments.is_empty() {
-                Ok((machine.hold_mark(), name))
+                Ok((machine.hold_mark(), machine.as_deployer(id)))
             } else if machine.is_reporter() {
                 Err(HoldError::NoDeployment(name))
             } else {
@@ -49,7 +49,7 @@ impl Fleet {
         }
 
         let mark = HoldMark { at_ms: known.at_ms, ..hold.mark };
-        let (stored, operation) = store.set_hold(OperationMachine { id, name }, Hold { mark, ..hold }).await?;
+        let (stored, operation) = store.set_hold(deployer, Hold { mark, ..hold }).await?;
         let mut changes = self.changes();
         let is_held = stored.mark.is_held;
         self.update(|roster| {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use grapevine_base::hint::Hint;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::machine::MachineOut;
-use grapevine_control::wire::operation::{OperationId, OperationMachine};
+use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::service_status::{ServiceGroup, ServiceStatus};
 use grapevine_storage::store::Store;
@@ -122,18 +122,18 @@ impl Fleet {
     ) -> Result<OperationId, OrderError> {
         self.read_orders(store).await?;
         self.review_operations(store).await;
-        let (known, name) = self.update(|roster| {
+        let (known, deployer) = self.update(|roster| {
             let machine = roster.machines().get(&id).ok_or(OrderError::NotFound)?;
             match printable(&machine.name) {
-                name if !is_drained || machine.is_draining() => Ok((machine.drain_mark(), name)),
+                _ if !is_drained || machine.is_draining() => Ok((machine.drain_mark(), machine.as_deployer(id))),
                 name if !machine.is_reporter() => Err(OrderError::Unreported { name, absence: machine.silence() }),
                 name if machine.info.deployments.is_empty() => Err(OrderError::NoDeployment(name)),
                 name if machine.is_held() => Err(OrderError::Held(name)),
-                name => Ok((machine.drain_mark(), name)),
+                _ => Ok((machine.drain_mark(), machine.as_deployer(id))),
             }
         })?;
 
-        let operation = store.order_drain(OperationMachine { id, name }, (known, is_drained), asker).await?;
+        let operation = store.order_drain(deployer, (known, is_drained), asker).await?;
         self.pass_on(store, operation).await
     }
 

@@ -54,7 +54,7 @@ impl Referee {
         self.failing_since.retain(|id, _| self.announced.contains_key(id));
 
         let is_due = |Case { record, .. }: &Case| {
-            !record.is_retry
+            !record.operation.repeated
                 || record.operation.id.is_some_and(|id| roster.begun.contains(&id) || now_ms >= id.0 + RETRY_DELAY_MS)
         };
         cases.into_iter().filter(is_due).filter_map(|case| self.decide(roster, &case, now_ms)).collect()

@@ -46,6 +46,7 @@ pub(crate) async fn each_request_is_awaited_and_keeps_its_outcome(fleet: &mut Fl
         assert_eq!(shop.pages(), [page; 2]);
     }
 
+    shop.workspace.run("push code");
     let both = [(); 2].map(|()| shop.workspace.command("rollback code").spawn().unwrap());
     for outcome in both.map(|child| Outcome::from(child.wait_with_output().unwrap())) {
         assert!(outcome.status == Some(0) && outcome.stderr.contains(" v1 \"first-commit\""), "{outcome:?}");
@@ -65,6 +66,7 @@ pub(crate) async fn each_request_is_awaited_and_keeps_its_outcome(fleet: &mut Fl
     shop.expect(0, "machines drain web-1", "web-1: drained");
     let drain = shop.detach("machines drain web-2");
     shop.expect(1, &format!("status --operation {drain}"), "drain of web-2 by alice: open");
+    shop.expect(1, &format!("status {drain}"), "drain of web-2 by alice: open");
     shop.expect(0, "machines undrain web-2", "web-2: undrained");
     shop.expect(4, &format!("status --operation {drain} --wait"), "superseded");
 
@@ -75,10 +77,12 @@ pub(crate) async fn each_request_is_awaited_and_keeps_its_outcome(fleet: &mut Fl
     shop.expect(1, "status shop", "aborted");
     shop.workspace.run("machines hold web-2 --user carol");
     shop.workspace.run("policy code --soak 1s");
+    shop.workspace.run("machines forget web-2");
 
     let expected = [
         "alice update to v1: succeeded",
         "alice rollout of v2: succeeded",
+        "alice update to v2 (repeated): succeeded",
         "alice rollback to v1, as v3: succeeded",
         "bob restart (--now): succeeded",
         "alice rollout of v4: aborted",

@@ -57,6 +57,10 @@ async fn candidate_passes_its_stages_before_anything_else_sees_it() {
     assert_eq!(reloads, ["web-1 new", "web-2 new", "web-3 new"]);
     assert!(fs::read(web.workspace.path("mirror/alice/site")).unwrap() != exported);
     web.workspace.refuses("rollout abort site", "no open staged rollout");
+    assert_eq!(web.workspace.run("rollout resume site"), "site: promoted to v3\n");
+
+    web.workspace.run("rollback site --detach");
+    web.workspace.refuses("rollout resume site", "no open staged rollout");
 }
 
 #[tokio::test]

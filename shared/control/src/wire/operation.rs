@@ -36,6 +36,8 @@ pub struct Operation {
     pub message: Option<String>,
     /// Whether it bypasses the stages and the turns.
     pub now: bool,
+    /// Whether it has published nothing, and only asks the machines to try their version again.
+    pub repeated: bool,
 
     /// The artifact that it changes. `null` for a service or a machine, and if the caller may not see it.
     pub subject: Option<Subject>,

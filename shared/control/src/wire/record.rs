@@ -31,8 +31,6 @@ pub struct Record {
     pub is_watched: bool,
     /// The machines that have finished, whatever has happened to them since. Emptied when it is no longer watched.
     pub finished: BTreeSet<PeerId>,
-    /// Whether it has published nothing, and only asks the machines to try their version again.
-    pub is_retry: bool,
     /// Whether there has been a time when only absent machines remained.
     pub was_incomplete: bool,
 }

@@ -228,7 +228,7 @@ fn topics(state: &AppState, rights: &Rights, query: &OperationsQuery) -> Result<
     };
 
     let machines = names.iter().flat_map(|name| fleet.deployers(name)).map(Topic::machine);
-    let artifacts = names.iter().map(|name| Topic::artifact(&name.to_string()));
+    let artifacts = names.iter().flat_map(|name| [Topic::artifact(&name.to_string()), Topic::machines_of(name.key())]);
     Ok(Some(artifacts.chain(services.iter().map(|name| Topic::service(name))).chain(machines).collect()))
 }
 

@@ -11,7 +11,7 @@ use axum::{Extension, Json};
 use grapevine_base::clock;
 use grapevine_control::rollout::gate::Coordination;
 use grapevine_control::wire::policy::Policy;
-use grapevine_control::wire::rollout::{Rollout, StagesOut};
+use grapevine_control::wire::rollout::{Rollout, StagesOut, State as RolloutState};
 use serde::Deserialize;
 use tokio::select;
 use tokio::time::{Instant, sleep_until};
@@ -253,7 +253,7 @@ pub(crate) struct SeenQuery {
         (status = 200, description = "The rollout", body = StagesOut),
         (status = 400, description = "The action does not exist"),
         (status = 403, description = "Only the owner may control the rollout"),
-        (status = 409, description = "The file has no open rollout"),
+        (status = 409, description = "No rollout is open. `abort` still succeeds after an abort, and `resume` after a promotion to the latest version"),
         (status = 412, description = "Another rollout has begun since `if_changed_at`"),
         (status = 422, description = "`now` is invalid, or the action is not `abort`"),
     ))]
@@ -300,9 +300,12 @@ pub(crate) async fn control(
         return Err(publishing::changed());
     }
     state.swarm.fleet().wake_rollouts();
-    let is_aborted =
-        matches!((action, &rollout.state), (Action::Abort, grapevine_control::wire::rollout::State::Aborted(_)));
-    if !(rollout.is_open() || is_aborted) {
+    let is_done = match (action, &rollout.state) {
+        (Action::Abort, RolloutState::Aborted(_)) => true,
+        (Action::Resume, RolloutState::Promoted(version)) => changed.latest == Some(*version),
+        _ => false,
+    };
+    if !(rollout.is_open() || is_done) {
         return Err(not_open());
     }
     let stages = rights.about_file(&state, &file, rollout_view::describe(&state, &rollout)).await?;

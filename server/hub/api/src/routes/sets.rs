@@ -250,7 +250,11 @@ pub(super) async fn retry_companions(
 ) -> Result<(), ApiError> {
     let Some(operation) = operation else { return Ok(()) };
     let case = state.store.operation(*operation).await?;
-    for other in case.releases.iter().map(|it| &it.latest).filter(|it| case.record.is_retry && it.id != file.id) {
+    if !case.record.operation.repeated {
+        return Ok(());
+    }
+
+    for other in case.releases.iter().map(|it| &it.latest).filter(|it| it.id != file.id) {
         if rights.may_publish(&QualifiedName { owner: other.owner.clone(), name: other.name.parse()? }) {
             state.swarm.fleet().request_retry(other);
         }

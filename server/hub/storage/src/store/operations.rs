@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use grapevine_base::clock;
 use grapevine_base::unicode::nfc;
-use grapevine_control::wire::operation::{Operation, OperationId, OperationKind, OperationOutcome};
+use grapevine_control::wire::operation::{Operation, OperationId, OperationKind, OperationMachine, OperationOutcome};
 use grapevine_control::wire::record::Record;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_sqlite::DbError;
 use shared::ids::{PeerId, UserId};
+use shared::wire::status::NameKey;
 
 use crate::sql::{Params, Sql, encoding_error, json_list, params, to_column};
 use crate::store::error::StoreError;
@@ -36,6 +37,11 @@ impl Topic {
         Self(format!("machine {id}"))
     }
 
+    /// Has the drains and holds of the machines that deployed the artifact at that time.
+    pub fn machines_of(artifact: NameKey) -> Self {
+        Self(format!("machines {artifact:x}"))
+    }
+
     pub fn named(owner: &UserId, name: &str) -> Self {
         Self::artifact(&format!("{owner}/{name}"))
     }
@@ -45,6 +51,13 @@ impl Topic {
         let service = operation.service.as_deref().map(Self::service);
         artifacts.chain(service).chain(operation.machine.as_ref().map(|it| Self::machine(it.id))).collect()
     }
+}
+
+/// The machine that an operation concerns.
+#[derive(Debug, Clone)]
+pub struct Deployer {
+    pub machine: OperationMachine,
+    pub deployments: Vec<NameKey>,
 }
 
 impl Store {
@@ -132,13 +145,25 @@ impl StoreInner {
             {
                 self.change_operation(sql, earlier, |it| it.end(OperationOutcome::Superseded, Some(&reason), &now))?;
             }
-            sql.submit(
-                "INSERT INTO operation_subjects (subject, id) VALUES (?1, ?2)",
-                params![topic.0, to_column(id.0)],
-            )?;
-            prune(sql, &topic)?;
+            file_under(sql, &topic, id)?;
         }
         save(sql, id, &record)?;
+        Ok(id)
+    }
+
+    /// The operation stays in the history of the machine's artifacts, also after the machine has been forgotten.
+    pub(super) fn begin_on_machine(
+        &self,
+        sql: &dyn Sql,
+        mut record: Record,
+        Deployer { machine, deployments }: Deployer,
+    ) -> Result<OperationId, DbError> {
+        record.operation.machine = Some(machine);
+        let id = self.begin_operation(sql, record)?;
+
+        for artifact in BTreeSet::from_iter(deployments) {
+            file_under(sql, &Topic::machines_of(artifact), id)?;
+        }
         Ok(id)
     }
 
@@ -232,6 +257,11 @@ fn save(sql: &dyn Sql, id: OperationId, record: &Record) -> Result<(), DbError> 
     let upsert = "INSERT INTO operations (id, kind, is_watched, record) VALUES (?1, ?2, ?3, ?4)
                   ON CONFLICT (id) DO UPDATE SET is_watched = ?3, record = ?4";
     sql.submit(upsert, params![to_column(id.0), record.operation.kind.word(), i64::from(record.is_watched), json])
+}
+
+fn file_under(sql: &dyn Sql, topic: &Topic, id: OperationId) -> Result<(), DbError> {
+    sql.submit("INSERT INTO operation_subjects (subject, id) VALUES (?1, ?2)", params![topic.0, to_column(id.0)])?;
+    prune(sql, topic)
 }
 
 /// A set stays until its last member has dropped it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use grapevine_control::wire::operation::{OperationId, OperationKind, OperationMachine};
+use grapevine_control::wire::operation::{OperationId, OperationKind};
 use grapevine_control::wire::order::{StandingOrder, StandingOrders};
 use grapevine_control::wire::record::{Asker, Record};
 use grapevine_control::wire::set::{Tie, tie};
@@ -14,7 +14,7 @@ use shared::ids::FileId;
 use crate::sql::{Sql, encoding_error, params};
 use crate::store::Store;
 use crate::store::error::StoreError;
-use crate::store::operations::Topic;
+use crate::store::operations::{Deployer, Topic};
 
 impl Store {
     pub async fn standing_orders(&self) -> Result<StandingOrders, StoreError> {
@@ -62,12 +62,13 @@ impl Store {
     /// request joins the open operation.
     pub async fn order_drain(
         &self,
-        machine: OperationMachine,
+        deployer: Deployer,
         (known, is_drained): (HoldMark, bool),
         asker: Asker,
     ) -> Result<OperationId, StoreError> {
         let inner = Arc::clone(&self.inner);
         let write = move |sql: &dyn Sql| {
+            let machine = &deployer.machine;
             let key = format!("order:drain:{}", machine.id);
             let mut mark = lock(sql, &key)?.drains.get(&machine.id).map_or(known, |it| it.mark.max(known));
             if mark.is_held != is_drained {
@@ -85,9 +86,7 @@ impl Store {
                 return Ok(id);
             }
             let kind = if is_drained { OperationKind::Drain } else { OperationKind::Undrain };
-            let mut record = Record { mark: mark.at_ms, ..Record::new(kind, asker) };
-            record.operation.machine = Some(machine);
-            inner.begin_operation(sql, record)
+            inner.begin_on_machine(sql, Record { mark: mark.at_ms, ..Record::new(kind, asker) }, deployer)
         };
         Ok(self.db.write(write).await?)
     }

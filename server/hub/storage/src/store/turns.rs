@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use grapevine_control::rollout::gate::Ledger;
-use grapevine_control::wire::operation::{OperationId, OperationKind, OperationMachine};
+use grapevine_control::wire::operation::{OperationId, OperationKind};
 use grapevine_control::wire::order::StandingOrders;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::record::{Asker, Record};
@@ -14,6 +14,7 @@ use shared::ids::{FileId, PeerId};
 
 use crate::sql::{Row, Sql, encoding_error, params};
 use crate::store::error::StoreError;
+use crate::store::operations::Deployer;
 use crate::store::{Store, orders, policies};
 
 /// All that the next step of the rollouts and turns depends on.
@@ -78,15 +79,14 @@ impl Store {
     }
 
     /// Stores `hold` with a time after its own and after that of the machine's previous one, and returns it with its operation.
-    pub async fn set_hold(&self, machine: OperationMachine, hold: Hold) -> Result<(Hold, OperationId), StoreError> {
+    pub async fn set_hold(&self, deployer: Deployer, hold: Hold) -> Result<(Hold, OperationId), StoreError> {
         let inner = Arc::clone(&self.inner);
         let write = move |sql: &dyn Sql| {
-            let hold = replace_hold(sql, machine.id, hold)?;
+            let hold = replace_hold(sql, deployer.machine.id, hold)?;
             let kind = if hold.mark.is_held { OperationKind::Hold } else { OperationKind::Unhold };
-            let mut record =
+            let record =
                 Record::new(kind, Asker { user: hold.user.clone(), message: hold.message.clone(), is_now: false });
-            record.operation.machine = Some(machine);
-            inner.begin_operation(sql, record).map(|id| (hold, id))
+            inner.begin_on_machine(sql, record, deployer).map(|id| (hold, id))
         };
         Ok(self.db.write(write).await?)
     }

@@ -58,11 +58,12 @@ impl Operation {
         })
     }
 
-    /// Returns the [title](Self::title) with the rest of its set and with `--now`, for a list of operations.
+    /// Returns the [title](Self::title) with the rest of its set and how it was asked for, for a list of operations.
     pub fn change(&self, has_names: bool) -> String {
         let others: Vec<_> = self.with.iter().map(|it| format!("{} v{}", it.name, it.version)).collect();
         let set = (!others.is_empty()).then(|| format!("(with {})", listed(&others)));
-        joined([Some(self.title(has_names)), set, self.now.then(|| "(--now)".to_owned())], " ")
+        let repeated = self.repeated.then(|| "(repeated)".to_owned());
+        joined([Some(self.title(has_names)), set, repeated, self.now.then(|| "(--now)".to_owned())], " ")
     }
 
     /// Returns its outcome with the reason or, while it is open, its [progress](Self::progress).

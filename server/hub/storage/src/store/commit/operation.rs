@@ -149,7 +149,8 @@ impl StoreInner {
         }
         record.operation.message = record.operation.message.or(notes::message_of(sql, &first.id, first.version)?);
         record.operation.set_artifacts(subjects);
-        self.begin_operation(sql, Record { is_retry: true, ..record })
+        record.operation.repeated = true;
+        self.begin_operation(sql, record)
     }
 }
 

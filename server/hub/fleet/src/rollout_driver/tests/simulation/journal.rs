@@ -91,7 +91,8 @@ impl Database {
             return open.id.unwrap();
         }
 
-        let mut record = Record { is_retry: true, ..request(OperationKind::Push, how) };
+        let mut record = request(OperationKind::Push, how);
+        record.operation.repeated = true;
         record.operation.subject = Some(own.clone());
         if let Some(undo) = earlier.iter().find(|it| kind.is_undo() && it.kind.is_undo() && covers(it)) {
             record.operation.kind = undo.kind;
