@@ -17,7 +17,7 @@ use shared::ids::{PeerId, Version};
 use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, RolloutState};
 
-use super::definition::{CODE, FLEET, NAMES, SETTINGS};
+use super::definition::{CODE, FLEET, NAMES, SETTINGS, index_of};
 use super::facts::{self, LIVE_PASS_MS};
 use super::machine::OVERDUE_MS;
 use super::name::Name;
@@ -87,9 +87,13 @@ impl Views {
             let machine = peer.machine();
             if service.machines.iter().any(|row| row.id == peer.id && row.state == VerdictState::Live) {
                 let is_well = machine.health() == Some(true) || machine.pass_age_ms() <= LIVE_PASS_MS;
-                let is_current = |index: &usize| machine.runs(*index) == world.database.names[*index].latest().content;
+                let is_current = |index: usize| machine.runs(index) == world.database.names[index].latest().content;
+                // A service that has become tables lasts as long as a former path does, and has only that path's name.
+                let is_member = |index: &usize| {
+                    machine.slots.iter().any(|it| index_of(&it.target) == *index && it.target.service.is_some())
+                };
                 assert!(
-                    is_well && [CODE, SETTINGS].iter().all(is_current),
+                    is_well && [CODE, SETTINGS].into_iter().filter(is_member).all(is_current),
                     "{} is not live at {}",
                     machine.number,
                     world.now_ms

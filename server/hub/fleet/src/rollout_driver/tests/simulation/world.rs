@@ -7,7 +7,7 @@ use grapevine_control::wire::turn::Need;
 use grapevine_control::wire::wait::WaitReason;
 
 use super::database::{Database, Journal};
-use super::definition::{CODE, Definition, FLEET, KEYS};
+use super::definition::{CODE, Definition, FLEET, KEYS, index_of};
 use super::host::{Host, send_requests};
 use super::name::Name;
 use super::peer::Peer;
@@ -119,7 +119,10 @@ impl World {
         let wait = self.hosts[0].roster.machines().get(&peer.id).and_then(|known| known.wait(KEYS[index]));
         let is_halted = wait.is_some_and(|it| it.reason >= WaitReason::Failed);
         peer.services().any(|machine| {
-            machine.report(index).is_some_and(|it| it.awaited.is_some() || (it.claim.need == Need::Wanted && is_halted))
+            // A move waits for the restart that the former path asks for.
+            let paths = machine.all_slots().filter(|slot| index_of(&slot.target) == index);
+            let is_asking = paths.flat_map(|slot| &slot.report).any(|it| it.claim.need == Need::Wanted);
+            machine.report(index).is_some_and(|it| it.awaited.is_some() || (is_asking && is_halted))
         })
     }
 

@@ -71,9 +71,11 @@ fn failed_rollback_withdraws_nothing_until_its_retry() {
     assert_eq!(runner.outcomes(), [Succeeded, Failed, Failed, Open]);
 }
 
+/// The machine has the latest version as soon as it has left the candidate.
 #[test]
-fn rollback_stays_open_while_its_last_machine_soaks() {
-    let mut runner = run(&[], &[Deployed, Push(Code, Good, Staged), Settle, RollBack(Code, Direct)]);
+fn discard_stays_open_while_its_last_machine_soaks() {
+    let mut runner = run(&[Limits(PAUSING)], &[Deployed, Push(Code, Good, Staged), Until(0, ReturnsSlot)]);
+    runner.apply(RollBack(Code, Direct));
     let is_soaking =
         |runner: &mut Runner| runner.service_status().machines[0].facts.activity.state == ActivityState::Soaking;
 
@@ -83,7 +85,7 @@ fn rollback_stays_open_while_its_last_machine_soaks() {
         soaking_ticks += usize::from(is_soaking(&mut runner));
     }
     assert!(soaking_ticks > 0 && !is_soaking(&mut runner), "{soaking_ticks}");
-    assert_eq!(runner.outcomes(), [Succeeded; 2]);
+    assert_eq!(runner.outcomes(), [Superseded, Succeeded]);
 }
 
 #[test]
