@@ -16,7 +16,7 @@ use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::turn::{ENDLESS_MS, Hold, Need, PolicyRecord, TurnOrder};
 use grapevine_control::wire::wait::{Wait, WaitReason, Waiter};
 use shared::format::natural;
-use shared::ids::{FileId, PeerId, UserId};
+use shared::ids::{FileId, PeerId, UserId, Version};
 use shared::wire::release_event::ReleaseEvent;
 use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use shared::wire::update::FileUpdate;
@@ -211,13 +211,16 @@ impl Roster {
         let record = waiting.records.get(&key)?;
         let (operation, kind) = self.operation_of(file, latest.version).unzip();
 
+        let is_first = latest.version == Version::FIRST;
         let remedy = if record.is_configuration() {
-            HaltRemedy::PushOrRollBack
+            if is_first { HaltRemedy::PushOrHold } else { HaltRemedy::PushOrRollBack }
         } else if record.candidate().is_some() || kind == Some(OperationKind::Rollback) {
             // Undoing a rollback would lead to the release that it has left.
             HaltRemedy::PushOrHold
         } else if waiting.has_only(latest) {
             HaltRemedy::ReconfigureOrHold
+        } else if is_first {
+            HaltRemedy::PushOrHold
         } else {
             HaltRemedy::RollBackOrHold
         };

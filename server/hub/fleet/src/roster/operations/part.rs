@@ -3,7 +3,7 @@
 use grapevine_control::wire::facts::{ActivityOut, ActivityState, HealthState, Purpose};
 use grapevine_control::wire::order::DrainState;
 use grapevine_control::wire::slot::{NameReport, Proof, ServiceReport};
-use grapevine_control::wire::wait::Wait;
+use grapevine_control::wire::wait::{Wait, WaitReason};
 use grapevine_storage::store::releases::Release;
 use shared::ids::PeerId;
 use shared::wire::fleet::RolloutState;
@@ -126,7 +126,7 @@ impl Part {
     /// Its part in the restart that has raised the service's counter to `counter`.
     pub(crate) fn in_restart(instance: &Instance<'_>, counter: u64) -> Self {
         let Instance { machine, reports, .. } = instance;
-        let facts = instance.own_facts();
+        let mut facts = instance.own_facts();
         let lacks_reload = reports.iter().map(|(_, it)| it.restarted).max() == Some(None);
         if lacks_reload || facts.held || facts.health == HealthState::NotStarted || machine.facts().has_departed {
             return Self::idle(RolloutState::Skipped);
@@ -147,6 +147,12 @@ impl Part {
 
         // A restart that fails may not reach the counter of every name.
         let has_begun = reports.iter().any(|(_, it)| it.restarted >= Some(counter));
+
+        // The halt of another name's version will not keep it from the restart that it has yet to ask for.
+        let has_yet_to_ask = |it: &NameReport| it.restarted.is_some_and(|own| own < counter) && it.wants.is_none();
+        if reports.iter().any(|(_, it)| has_yet_to_ask(it)) {
+            facts.activity.wait.take_if(|wait| wait.reason == WaitReason::Halted);
+        }
 
         match facts.health {
             _ if is_due && reports.iter().any(has_failed) => Self::failed(facts.activity.error),

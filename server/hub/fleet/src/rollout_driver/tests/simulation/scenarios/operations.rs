@@ -1,10 +1,11 @@
 //! The outcomes of operations, and the content that rollbacks withdraw.
 
 use grapevine_control::wire::facts::ActivityState;
+use grapevine_control::wire::halt::HaltRemedy;
 use grapevine_control::wire::operation::OperationOutcome::{self, Aborted, Failed, Open, Succeeded, Superseded};
 use grapevine_control::wire::operation::OperationState;
 
-use super::super::definition::CODE;
+use super::super::definition::{CODE, KEY};
 use super::*;
 
 impl Runner {
@@ -121,4 +122,17 @@ fn restart_reaches_a_service_whose_moves_have_all_failed() {
     runner.apply(Restart);
     assert_eq!(runner.count(0, Reloads, 10_000), 1);
     assert_eq!(runner.outcomes(), [Succeeded]);
+}
+
+#[test]
+fn failed_first_version_advises_no_rollback_and_does_not_seem_to_block_a_restart() {
+    let mut runner = run(&[Machines(2)], &[Deployed, AddKey, Push(Key, NeverStarts, Direct), Wait(2 * FAILURE_MS)]);
+    let halt = runner.world.hosts[0].roster.halt(&runner.world.database.names[KEY].file).unwrap();
+    let remedy = halt.remedy;
+
+    runner.apply(Restart);
+    let is_blocked = |it: &Runner| it.world.describe(it.world.database.journal.records.last().unwrap()).wait.is_some();
+    let seems_blocked = is_blocked(&runner) || runner.ever(20_000, is_blocked);
+    assert_eq!((remedy, seems_blocked), (HaltRemedy::PushOrHold, false));
+    assert_eq!(runner.outcomes(), [Failed, Succeeded]);
 }
