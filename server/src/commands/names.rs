@@ -1,5 +1,6 @@
 //! `grapevine push`, `pull`, `ls`, `rm`, `history`, `diff` and `promote`.
 
+use std::cmp::Reverse;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use grapevine_base::hint::Hint;
@@ -24,6 +25,9 @@ use crate::commands::bad_flag;
 use crate::commands::connection::{address, classify, remark, session, stop_signal};
 use crate::commands::publication::report_pushed;
 use crate::output::Output;
+
+/// Number of operations that `history` prints.
+const LISTED_OPERATIONS: usize = 100;
 
 pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
     let Push { path, name, waiting, common, .. } = flags;
@@ -197,15 +201,25 @@ pub(super) async fn history(History { name, common }: History) -> anyhow::Result
         print::versions(versions, &mut out)?;
     }
 
-    let operations = match histories.as_slice() {
-        [(_, versions)] if let Some(VersionOut { file, .. }) = versions.first() => {
-            session.client.operations("artifact", &format!("{}/{}", file.owner_id, file.filename)).await?
-        }
-        _ => session.client.operations("service", name.as_str()).await?,
-    };
+    // A service often has the name of its main artifact, and then gets the operations of both.
+    let has_names = histories.len() > 1 || session.names_of_service(name.as_str()).await.len() > 1;
+    let mut operations = Vec::new();
+    if has_names {
+        operations = session.client.operations("service", name.as_str(), LISTED_OPERATIONS).await?;
+    }
+    if let [(_, versions)] = histories.as_slice()
+        && let Some(VersionOut { file, .. }) = versions.first()
+    {
+        let artifact = format!("{}/{}", file.owner_id, file.filename);
+        operations.extend(session.client.operations("artifact", &artifact, LISTED_OPERATIONS).await?);
+    }
+    operations.sort_by_key(|it| Reverse(it.id));
+    operations.dedup_by_key(|it| it.id);
+    operations.truncate(LISTED_OPERATIONS);
+
     if !operations.is_empty() {
         writeln!(out)?;
-        operations::print_table(&operations, histories.len() > 1, &mut out)?;
+        operations::print_table(&operations, has_names, &mut out)?;
     }
     Ok(())
 }

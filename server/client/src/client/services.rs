@@ -31,9 +31,9 @@ impl Client {
         self.fetch(Method::POST, &path, STALL_TIMEOUT).await?.json()
     }
 
-    /// Returns the latest 100 operations that concern a `service` or an `artifact`, as `filter` says, newest first.
-    pub async fn operations(&self, filter: &str, name: &str) -> Result<Vec<Operation>, ClientError> {
-        let path = format!("/operations?limit=100{}", parameter(filter, Some(name)));
+    /// Returns the latest `limit` operations that concern a `service` or an `artifact`, as `filter` says, newest first.
+    pub async fn operations(&self, filter: &str, name: &str, limit: usize) -> Result<Vec<Operation>, ClientError> {
+        let path = format!("/operations?limit={limit}{}", parameter(filter, Some(name)));
         self.fetch(Method::GET, &path, REQUEST_TIMEOUT).await?.json()
     }
 
@@ -45,7 +45,8 @@ impl Client {
         };
         match self.send(request, REQUEST_TIMEOUT + wait.unwrap_or_default()).await {
             Err(error) if error.is_not_found() => {
-                Err(ClientError::Unresolved(format!("no visible operation has the ID {id}")))
+                let remedy = "`grapevine history` lists those of an artifact or a service";
+                Err(ClientError::Unresolved(format!("no visible operation has the ID {id}; {remedy}")))
             }
             response => response?.json(),
         }

@@ -139,6 +139,20 @@ async fn mistakes_that_would_deploy_nothing_or_the_wrong_thing_fail() {
     by_id("?allow_empty=true").multipart(form("env", b"")).send().await.unwrap().error_for_status().unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn history_of_a_service_that_is_named_after_an_artifact_has_the_others_too() {
+    let fleet = Fleet::open(0, &[]);
+    let shop = Shop::start(&fleet, [&["shop", "env"]; 2]).await;
+    shop.push("env", "settings");
+    shop.push("shop", "code");
+
+    let history = shop.workspace.run("history shop");
+    for change in ["update to alice/env v1", "update to alice/shop v1"] {
+        assert_eq!(history.matches(change).count(), 1, "{history}");
+    }
+    shop.expect(2, "status op-1", "no visible operation has the ID op-1; `grapevine history` lists");
+}
+
 mod slow {
     use super::*;
 
