@@ -131,6 +131,7 @@ confined_peer_keeps_deploying() {
     refuses shop1 "cannot deploy to /srv/shop/" "$confine"
     printf '[[peer.deploy]]\nname = "admin/notes"\npath = "/srv/grapevine/notes"\n' | append store "$CONFIG"
     on store systemctl reload grapevine-peer
+    eventually as_admin control "grep '^admin/notes ' <(grapevine machines)"
     as_admin control "mkdir notes && echo one >notes/page && grapevine push ./notes"
     eventually prints root on store stat -c %U /srv/grapevine/notes/page
     as_admin store "$confine"

@@ -48,7 +48,7 @@ hung_fleet_recovers_with_one_command() {
 release_is_linked_by_hand_without_a_server() {
     local name good
     good=$(latest_version)
-    as_admin control "grapevine push dist/example/shop --now --wait"
+    as_admin control "grapevine push dist/example/shop --again --now"
     all_shops_serve "version 2"
 
     on control systemctl stop grapevine-server

@@ -98,7 +98,7 @@ shop_gets_a_key_and_two_names_at_once() {
     prints "1 1 1 1 0" shop_starts
     printf '[[peer.service.deploy]]\nname = "ci/shop.key"\npath = "/srv/shop/key"\n' | as_admin office "cat >>fleet/shop.toml"
     as_admin office "grapevine push fleet --wait 2m && printf key >shop.key && grapevine push shop.key --wait 2m"
-    as_admin office "printf two >shop/page && printf blue >shop.env && grapevine push shop && grapevine push shop.env"
+    as_admin office "printf two >shop/page && printf blue >shop.env && grapevine push shop --detach && grapevine push shop.env --detach"
     eventually restart_peer_in_soak
     as_admin office "grapevine status --wait 3m"
     prints "two blue key" on office curl --silent http://127.0.0.1:8088/

@@ -348,7 +348,7 @@ drain_refuses_other_hosts_over_ipv4_and_ipv6() {
         cat <&4' >"$WORK/open-request" &
     request=$!
     eventually on solo sh -c 'ss -Htn sport = :8080 | grep fd00::92'
-    on_solo "grapevine machines drain solo-peer"
+    on_solo "grapevine machines drain solo-peer --detach"
     eventually on solo nft list table inet grapevine_drain_8080
     if on_solo "grapevine machines drain solo-peer --wait 2s"; then die "the drain did not wait for the open connection"; fi
     on guest touch /root/finish
