@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::builder::{BoolishValueParser, Resettable};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -16,11 +17,10 @@ use grapevine_base::hint;
 use grapevine_base::secret::redact;
 use grapevine_base::text::unquote;
 use grapevine_client::endpoint::Endpoint;
+use grapevine_deploy::deploy::service::Service;
 use grapevine_deploy::deploy::shared_paths::SharedPath;
-use grapevine_deploy::deploy::target::Target;
 
-use crate::args::deploy::patient_target;
-use crate::args::deploy::service::{ServiceTable, patient_table};
+use crate::args::deploy::Form;
 use crate::args::setup::Config;
 use crate::args::values::patient_program;
 use crate::args::{self, Cli, URL_FLAG, help};
@@ -228,8 +228,8 @@ fn refuse_empty_restrictions(matches: &ArgMatches, layers: &Layers<'_>) -> Resul
 /// Parses the arguments of a peer that keeps running, whose programs, users and groups may appear later.
 fn parse_patiently(command: Command, args: &[OsString]) -> Option<ArgMatches> {
     let relax = |arg: Arg| match arg.get_id().as_str() {
-        "deploy" => arg.value_parser(patient_target),
-        "service" => arg.value_parser(patient_table),
+        "deploy" => arg.value_parser(|text: &str| Form::Deploy.patient_flag(text)),
+        "service" => arg.value_parser(|text: &str| Form::Service.patient_flag(text)),
         "on_held" => arg.value_parser(patient_program),
         _ => arg,
     };
@@ -239,9 +239,9 @@ fn parse_patiently(command: Command, args: &[OsString]) -> Option<ArgMatches> {
 
 /// Works on an incomplete command too, such as a peer whose port is not in the file.
 fn shared_path_warnings(matches: &ArgMatches) -> impl Iterator<Item = String> {
-    let targets = innermost(matches).try_get_many::<Target>("deploy").into_iter().flatten().flatten();
-    let services = innermost(matches).try_get_many::<ServiceTable>("service").into_iter().flatten().flatten();
-    targets.chain(services.flat_map(|table| &table.0)).flat_map(|target| &target.shared).filter_map(SharedPath::mistake)
+    let values = |flag| innermost(matches).try_get_many::<Arc<Service>>(flag).into_iter().flatten().flatten();
+    let artifacts = ["deploy", "service"].into_iter().flat_map(values).flat_map(|service| &service.artifacts);
+    artifacts.flat_map(|artifact| &artifact.shared).filter_map(SharedPath::mistake)
 }
 
 /// Fills the fields that clap cannot, and checks the combination of flags.

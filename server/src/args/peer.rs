@@ -2,21 +2,23 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use grapevine_base::flag_values::{path, seconds};
 use grapevine_base::names::QualifiedName;
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::conflicts::{admit, endless_waits};
+use grapevine_deploy::deploy::service::Service;
 use grapevine_net::dial::HostPort;
 use shared::ids::{FileId, Version};
 use shared::wire::zone::Zone;
 
 use crate::args::cluster::JoinFlags;
 use crate::args::contents::ContentFlags;
-use crate::args::deploy::service::ServiceTable;
+use crate::args::deploy::Form;
 use crate::args::values::{dialable, injection, machine_name};
-use crate::args::{OpsFlags, OverlayFlags, deploy};
+use crate::args::{OpsFlags, OverlayFlags};
 
 /// Arguments of `grapevine peer`.
 #[derive(Debug, Clone, Args)]
@@ -70,14 +72,14 @@ pub struct Peer {
     /// Keep the published file or directory NAME of the user OWNER live at PATH, which becomes a symlink that is swapped
     /// atomically (repeatable). For a check, a reload command or an owner, use a `[[peer.deploy]]` table in the
     /// configuration file. Unless `--export`, `--on-held` or `--content` is set, the peer downloads only these artifacts.
-    #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = deploy::target, env = "GRAPEVINE_DEPLOY",
+    #[arg(long, value_name = "OWNER/NAME=PATH", value_parser = |text: &str| Form::Deploy.flag(text), env = "GRAPEVINE_DEPLOY",
         hide_env_values = true, help_heading = "Deployments")]
-    pub deploy: Vec<Target>,
+    pub deploy: Vec<Arc<Service>>,
     /// Run a service of one or more artifacts, which share a restart, a drain and a health check (repeatable). Write it as a
     /// `[[peer.service]]` table in the configuration file.
-    #[arg(long, value_name = "TABLE", value_parser = deploy::service::table, env = "GRAPEVINE_SERVICE",
+    #[arg(long, value_name = "TABLE", value_parser = |text: &str| Form::Service.flag(text), env = "GRAPEVINE_SERVICE",
         hide_env_values = true, help_heading = "Deployments")]
-    pub service: Vec<ServiceTable>,
+    pub service: Vec<Arc<Service>>,
     /// Take further deployments from the `*.toml` files of this published directory. Anyone who can publish it can run
     /// commands as this peer's user. Requires a cluster with signed updates.
     #[arg(long, value_name = "OWNER/NAME", env = "GRAPEVINE_CONFIG_FROM", help_heading = "Deployments")]
@@ -104,24 +106,25 @@ pub struct Peer {
 }
 
 impl Peer {
-    /// Includes the deployment of the fleet configuration.
-    pub(crate) fn local_deployments(&self) -> Vec<Target> {
-        self.local_tables().flatten().collect()
+    /// Includes the service that deploys the fleet configuration.
+    pub(crate) fn local_services(&self) -> Vec<Arc<Service>> {
+        let data_dir = self.data_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
+        let configuration = self.config_from.clone().zip(data_dir).map(|(name, dir)| Service::config_from(name, &dir));
+        self.deploy.iter().cloned().chain(configuration.map(Arc::new)).chain(self.service.iter().cloned()).collect()
     }
 
-    fn local_tables(&self) -> impl Iterator<Item = Vec<Target>> {
-        let data_dir = self.data_dir.as_ref().and_then(|dir| std::path::absolute(dir).ok());
-        let configuration = self.config_from.clone().zip(data_dir).map(|(name, dir)| Target::config_from(name, &dir));
-        let single = self.deploy.iter().cloned().chain(configuration).map(|target| vec![target]);
-        single.chain(self.service.iter().map(|table| table.0.clone()))
+    /// Returns an error message if those cannot run together.
+    fn conflict(&self) -> Option<String> {
+        let mut admitted = Vec::new();
+        let conflict = self.local_services().into_iter().find_map(|service| admit(service, &mut admitted).err());
+        // The fleet configuration may define the awaited names.
+        let is_known = |_: &QualifiedName| self.config_from.is_none();
+        conflict.or_else(|| admitted.iter().find_map(|service| endless_waits(service, &admitted, is_known).next()))
     }
 
     pub(crate) fn validation_error(&self) -> Option<String> {
         if self.data_dir.is_some() {
-            // The fleet configuration may define the awaited names.
-            let checked = if self.config_from.is_some() { Vec::new() } else { self.local_deployments() };
-            let endless_wait = || checked.iter().find_map(|target| deploy::endless_wait(target, &checked));
-            return deploy::conflict(self.local_tables()).or_else(endless_wait);
+            return self.conflict();
         }
         let exports = self.contents.export.is_some() || self.contents.on_held.is_some();
         let message = if self.new_identity {

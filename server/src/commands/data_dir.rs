@@ -14,7 +14,7 @@ use crate::commands::BadInput;
 
 /// How the names of the entries begin that hold metadata, content or keys. Each also covers journals and quarantined
 /// copies. The directory itself stays as it is, because it may have an export or other programs' files.
-const PRIVATE_ENTRIES: [&str; 17] = [
+const PRIVATE_ENTRIES: [&str; 18] = [
     "grapevine.db",
     "fleet.sqlite",
     "peer.sqlite",
@@ -31,6 +31,7 @@ const PRIVATE_ENTRIES: [&str; 17] = [
     "sessions.json",
     "database.json",
     "deployments.json",
+    "changes.json",
     "audit.log",
 ];
 

@@ -20,15 +20,14 @@ use grapevine_base::hint::quote;
 use grapevine_base::shutdown::Tasks;
 use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
 use grapevine_control::wire::policy::{Policy, Stage};
-use grapevine_deploy::deploy::target::{HealthCheck, Service, Target, UrlOptions};
-use grapevine_deploy::deploy::{Deployer, Deployment, Options, Program};
+use grapevine_deploy::deploy::service::{Artifact, HealthCheck, Program, Service, UrlOptions};
+use grapevine_deploy::deploy::{Deployer, Options};
 use grapevine_deploy::hook::executable;
 use grapevine_p2p::peer::listener::bind;
 use grapevine_storage::store::Store;
 use grapevine_supervisor::supervisor::Supervisor;
 use grapevine_supervisor::supervisor::workload::Workload;
 use parking_lot::Mutex;
-use shared::wire::deployment::Attributes;
 use shared::wire::fleet::RolloutCounts;
 use shared::wire::rest::USER_HEADER;
 use tokio::time::timeout;
@@ -84,19 +83,19 @@ impl Workload for Demo {
         let path = std::path::absolute(dir.join(NAME).join("live"))?;
         listener::start(socket, site::router(path.clone(), self.allowed_hosts.clone()), Limits::default(), None, tasks);
         let name = format!("{OWNER}/{NAME}").parse().map_err(io::Error::other)?;
-        let attributes = Attributes::default();
         // The site follows its symlink. Only a service with a `reload` can be restarted.
         let reload = executable::locate(Path::new("true")).map(|path| Program { path, args: Vec::new() });
-        let deployment =
-            Deployment { name, path, check: None, reload: reload.clone(), timeout: START_TIMEOUT, attributes };
         let stages = vec![Stage::Machines(1), Stage::Percent(50), Stage::ALL];
         let policy = Policy { stages, max_parallel: 2, soak_ms: SOAK_MS, ..Policy::default() };
-        let target = Target {
+        let service = Service {
+            name: Some(NAME.to_owned()),
+            reload,
             health: Some(HealthCheck::Url(format!("http://{address}/{HEALTH_FILE}"), UrlOptions::default())),
-            service: Some(Service { name: NAME.to_owned(), policy: Some(policy), reload, stop: None }),
-            ..deployment.into()
+            timeout: Some(START_TIMEOUT),
+            policy: Some(policy),
+            ..Artifact::new(name, path).into()
         };
-        Ok((machine, Deployer::spawn(vec![target], self.options.clone(), tasks)))
+        Ok((machine, Deployer::spawn(vec![Arc::new(service)], dir, self.options.clone(), tasks)))
     }
 
     fn address(&self, machine: &str) -> Option<SocketAddr> {

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use grapevine_base::shutdown::Tasks;
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::service::Service;
 use grapevine_deploy::deploy::{Deployer, Options};
 use grapevine_net::pki::Cluster;
 use shared::wire::labels::Labels;
@@ -47,9 +47,7 @@ pub(super) fn start(
     reloads: Reloads,
     tasks: &Tasks,
 ) -> Result<Option<Arc<Deployer>>, BadInput> {
-    if flags.data_dir.is_none() {
-        return Ok(None);
-    }
+    let Some(data_dir) = &flags.data_dir else { return Ok(None) };
     let local = permitted(flags, cluster).map_err(|message| BadInput::Config(ConfigError::Flags(message)))?;
     let options = Options {
         keep_free_bytes: flags.contents.keep_free,
@@ -57,21 +55,19 @@ pub(super) fn start(
         filter: transfer_policy(&flags.contents).follow,
         keeps_filter: flags.content_given || flags.contents.export.is_some() || flags.contents.on_held.is_some(),
         reader: cluster.labels().map(|labels| Arc::new(LabelledReader(labels)) as _),
-        // Single runs on one data directory have nothing to do with each other.
-        data_dir: if flags.once { None } else { flags.data_dir.clone() },
     };
     // Before the first reading, so that no change is missed.
     let labels = cluster.labels();
-    let deployer = Deployer::spawn(local.clone(), options, tasks);
+    let deployer = Deployer::spawn(local.clone(), data_dir, options, tasks);
     let follow = follow(Arc::clone(&deployer), local, flags.clone(), cluster.clone(), reloads, labels);
     tasks.spawn(tasks.token().clone().run_until_cancelled_owned(Box::pin(follow)));
     Ok(Some(deployer))
 }
 
 /// Without signatures, any peer could publish the fleet configuration.
-fn permitted(flags: &Peer, cluster: &Cluster) -> Result<Vec<Target>, String> {
+fn permitted(flags: &Peer, cluster: &Cluster) -> Result<Vec<Arc<Service>>, String> {
     let remedy = match cluster.role() {
-        _ if flags.config_from.is_none() || cluster.requires_signatures() => return Ok(flags.local_deployments()),
+        _ if flags.config_from.is_none() || cluster.requires_signatures() => return Ok(flags.local_services()),
         Some(_) => "run `grapevine cluster require-signatures` on the server, and start this peer once without it",
         None => "join one with `grapevine cluster join`",
     };
@@ -80,7 +76,7 @@ fn permitted(flags: &Peer, cluster: &Cluster) -> Result<Vec<Target>, String> {
 
 async fn follow(
     deployer: Arc<Deployer>,
-    mut local: Vec<Target>,
+    mut local: Vec<Arc<Service>>,
     flags: Peer,
     cluster: Cluster,
     Reloads { mut hang_ups, has_file }: Reloads,
@@ -121,14 +117,14 @@ async fn follow(
     }
 }
 
-/// Waits until the machine has what one of `targets` lacks. Returns `None` if none lacks anything.
-async fn complete(targets: Vec<Target>) -> Option<Vec<Target>> {
-    while targets.iter().any(|target| target.lack.is_some()) {
+/// Waits until the machine has what one of `services` lacks. Returns `None` if none lacks anything.
+async fn complete(services: Vec<Arc<Service>>) -> Option<Vec<Arc<Service>>> {
+    while services.iter().any(|service| service.lack.is_some()) {
         sleep(LACK_INTERVAL).await;
-        let known = targets.clone();
+        let known = services.clone();
         let retry = move || known.into_iter().map(|it| deploy::complete(&it).unwrap_or(it)).collect::<Vec<_>>();
         let completed = spawn_blocking(retry).await.ok()?;
-        if completed != targets {
+        if completed != services {
             return Some(completed);
         }
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use clap::{Command, CommandFactory as _};
 use grapevine_deploy::deploy::definitions::Definitions;
+use grapevine_deploy::deploy::deployment::{Deployment, deployments};
 use grapevine_deploy::deploy::shared_paths::SharedPath;
 use shared::format::{counted, printable};
 use shared::wire::labels::Labels;
@@ -38,27 +39,27 @@ pub(super) fn check_config(Check { file, label }: &Check) -> anyhow::Result<()> 
 }
 
 fn check_fleet(dir: &Path, labels: &Labels) -> anyhow::Result<()> {
-    let Definitions { targets, mut problems } = fleet::read(dir, labels, Vec::new());
+    let Definitions { services, mut problems } = fleet::read(dir, labels, Vec::new());
     problems.extend(fleet::find_misplaced(dir));
     problems.dedup();
     if !problems.is_empty() {
         return Err(BadInput::Config(ConfigError::Flags(printable(&problems.join("; ")))).into());
     }
     let mut out = Output::default();
-    for target in &targets {
-        let after: Vec<_> = target.after.iter().map(|name| format!(", after {name}")).collect();
-        let canary = if target.is_canary { ", as a canary" } else { "" };
-        let path = target.deployment.path.display();
-        let state = if target.removal.is_some() { "removed service" } else { "service" };
-        let service = target.service_name().map_or_default(|name| format!("{state} {name}: "));
-        let line = format!("{}: {service}{} at {path}{}{canary}", target.source, target.name(), after.concat());
+    for Deployment { service, artifact } in deployments(&services) {
+        let after: Vec<_> = artifact.after.iter().map(|name| format!(", after {name}")).collect();
+        let canary = if service.is_canary { ", as a canary" } else { "" };
+        let path = artifact.path.display();
+        let removed = if service.removal.is_some() { "removed " } else { "" };
+        let named = service.name.as_ref().map_or_default(|name| format!("service {name}: "));
+        let line = format!("{}: {removed}{named}{} at {path}{}{canary}", service.source, artifact.name, after.concat());
         writeln!(out, "{}", printable(&line))?;
-        for warning in target.shared.iter().filter_map(SharedPath::mistake) {
-            writeln!(out, "{}", printable(&format!("{}: warning: {warning}", target.source)))?;
+        for warning in artifact.shared.iter().filter_map(SharedPath::mistake) {
+            writeln!(out, "{}", printable(&format!("{}: warning: {warning}", service.source)))?;
         }
     }
     let machine = if labels.is_empty() { "without labels".to_owned() } else { format!("with {labels}") };
-    let count = counted(targets.iter().filter(|target| target.removal.is_none()).count() as u64, "deployment");
+    let count = counted(deployments(&services).filter(|it| it.removal().is_none()).count() as u64, "deployment");
     Ok(writeln!(out, "{} is valid: a machine {machine} gets {count}.", dir.display())?)
 }
 

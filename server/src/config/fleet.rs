@@ -4,18 +4,20 @@
 use std::borrow::Borrow;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fs, io};
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::text;
+use grapevine_deploy::deploy::conflicts::{admit, endless_waits};
 use grapevine_deploy::deploy::definitions::{Definitions, Reader};
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::service::Service;
 use shared::wire::labels::Labels;
 use shared::wire::status::MAX_DEPLOYMENTS;
 use tokio::sync::watch;
 use toml::Value;
 
-use crate::args::deploy::{self, Fleet, service};
+use crate::args::deploy::{Fleet, Form};
 use crate::config::file;
 use crate::config::keys::{dotted, normalise};
 use crate::config::lines::Lines;
@@ -38,7 +40,7 @@ const NO_FILE: &str = "the directory has no *.toml file at its top; to deploy no
 pub(crate) struct LabelledReader(pub(crate) watch::Receiver<Labels>);
 
 impl Reader for LabelledReader {
-    fn read(&self, dir: &Path, local: Vec<Target>) -> Definitions {
+    fn read(&self, dir: &Path, local: Vec<Arc<Service>>) -> Definitions {
         let labels = self.0.borrow().clone();
         read(dir, &labels, local)
     }
@@ -51,7 +53,7 @@ impl Reader for LabelledReader {
 /// One file of a fleet configuration.
 struct Document {
     name: PathBuf,
-    /// Each deployment's table, with its dotted key.
+    /// Each service's table, with its dotted key.
     tables: Vec<(String, Value)>,
     lines: Lines,
 }
@@ -66,12 +68,12 @@ struct Machine<'a> {
     is_visible: &'a dyn Fn(&QualifiedName) -> bool,
 }
 
-/// Adds the deployments of a machine with `labels` to `local`. Blocking.
-pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitions {
+/// Adds the services of a machine with `labels` to `local`. Blocking.
+pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Arc<Service>>) -> Definitions {
     let machine = Machine { labels, is_remote: false, is_visible: &|_| true };
     let mut definitions = match list(dir) {
         Ok(paths) => define(paths.iter().map(|path| read_document(path)), machine, local),
-        Err(problem) => Definitions { targets: local, problems: vec![problem] },
+        Err(problem) => Definitions { services: local, problems: vec![problem] },
     };
     // Grapevine 0.4.0 accepted every other misplaced file, so a machine only warns about those.
     definitions.problems.extend(find_misplaced_among(dir, |name| is_toml(name) && name.iter().count() == 2));
@@ -81,13 +83,13 @@ pub(crate) fn read(dir: &Path, labels: &Labels, local: Vec<Target>) -> Definitio
 fn define(
     documents: impl Iterator<Item = Result<impl Borrow<Document>, String>>,
     Machine { labels, is_remote, is_visible }: Machine<'_>,
-    local: Vec<Target>,
+    local: Vec<Arc<Service>>,
 ) -> Definitions {
-    // The place of each deployment's `after`.
-    let mut places: Vec<_> = local.iter().map(|target| target.source.to_string()).collect();
-    let mut definitions = Definitions { targets: local, problems: Vec::new() };
+    // The place of each service's `after`.
+    let mut places: Vec<_> = local.iter().map(|service| service.source.to_string()).collect();
+    let mut definitions = Definitions { services: local, problems: Vec::new() };
     'files: for document in documents {
-        let Definitions { targets, problems } = &mut definitions;
+        let Definitions { services, problems } = &mut definitions;
         problems.truncate(MAX_PROBLEMS);
         let Ok(document) = document.map_err(|problem| problems.push(problem)) else { continue };
         let Document { name, tables, lines } = document.borrow();
@@ -95,26 +97,30 @@ fn define(
             let place = |reason: &str| lines.place(name, lines.blamed(key, reason));
             let fleet = Some(Fleet { labels, file: &name.to_string_lossy(), is_remote });
             let is_service = key.split('.').nth(1).is_some_and(|kind| normalise(kind) == "service");
-            let parse = if is_service { service::parse } else { deploy::parse };
-            let parsed = deploy::tolerate(parse, table, fleet);
-            let lack = parsed.as_ref().ok().and_then(|table| Some(table.first()?.lack.as_ref()?.reason.clone()));
-            let problem = parsed.and_then(|table| deploy::admit(table, targets)).err().or(lack);
-            places.resize(targets.len(), place("after:"));
+            let form = if is_service { Form::Service } else { Form::Deploy };
+            let problem = match form.tolerate(table, fleet) {
+                Ok(Some(service)) => {
+                    let lack = service.lack.as_ref().map(|lack| lack.reason.clone());
+                    admit(service, services).err().or(lack)
+                }
+                parsed => parsed.err(),
+            };
+            places.resize(services.len(), place("after:"));
             let Some(reason) = problem else { continue };
             if problems.len() < MAX_PROBLEMS {
                 problems.push(format!("{}: {reason}", place(&reason)));
             }
-            if targets.len() >= MAX_DEPLOYMENTS {
+            if services.iter().map(|it| it.artifacts.len()).sum::<usize>() >= MAX_DEPLOYMENTS {
                 break 'files;
             }
         }
     }
     // An invalid table may be the one that is awaited.
     if definitions.problems.is_empty() {
-        let Definitions { targets, problems } = &mut definitions;
-        let located = targets.iter().zip(places);
-        let endless_wait = |target| deploy::endless_wait_among(target, targets, is_visible);
-        problems.extend(located.filter_map(|(it, place)| Some(format!("{place}: {}", endless_wait(it)?))));
+        let Definitions { services, problems } = &mut definitions;
+        for (service, place) in services.iter().zip(places) {
+            problems.extend(endless_waits(service, services, is_visible).map(|wait| format!("{place}: {wait}")));
+        }
     }
     definitions
 }

@@ -188,9 +188,9 @@ fn stray_spaces_and_home_are_corrected() {
         panic!("expected the peer command")
     };
     assert_eq!((peer.port, peer.data_dir), (1, Some("/absent".into())));
-    assert_eq!(peer.deploy[0].deployment.name.to_string(), "ci/site");
-    assert_eq!(peer.deploy[0].deployment.path, std::env::home_dir().unwrap().join("absent-live"));
-    assert_eq!(peer.deploy[0].deployment.reload.as_ref().unwrap().args, [" a "]);
+    assert_eq!(peer.deploy[0].artifacts[0].name.to_string(), "ci/site");
+    assert_eq!(peer.deploy[0].artifacts[0].path, std::env::home_dir().unwrap().join("absent-live"));
+    assert_eq!(peer.deploy[0].reload.as_ref().unwrap().args, [" a "]);
 }
 
 #[test]

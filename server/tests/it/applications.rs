@@ -31,7 +31,7 @@ fn output(workspace: &Workspace, args: &str) -> String {
 }
 
 /// Repeats a client command until it prints `text`, and returns that output.
-async fn wait_for_output(workspace: &Workspace, args: &str, text: &str) -> String {
+pub(crate) async fn wait_for_output(workspace: &Workspace, args: &str, text: &str) -> String {
     let polling = Polling::start();
     loop {
         let found = output(workspace, args);

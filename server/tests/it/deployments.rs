@@ -10,12 +10,16 @@ use grapevine_testbed::node::Node;
 
 mod bad_input;
 mod crashes;
+mod groups;
 mod lifecycle;
 pub(crate) mod live_versions;
 mod once;
 mod python_service;
 mod service_data;
 mod shared_data;
+
+/// The key for a test of how a machine deploys a version. With a policy, a push would be a candidate first.
+pub(crate) const UNSTAGED: &str = "policy = false\n";
 
 /// A server, and the peer `web`, which deploys `alice/site` at `srv/live` in the workspace.
 struct Site {

@@ -135,11 +135,11 @@ async fn configuration_that_breaks_the_service_fails_at_one_machine() {
     site.push("env", "bad", " --detach", 0);
     let report = site.define(&[CODE, ENV], 1);
     assert!(
-        report.contains("1 failed, 2 waiting") && report.contains("alice/env fails in the running service"),
+        report.contains("aborted; all 3 machines are on v1")
+            && report.contains("alice/env fails in the running service"),
         "{report}"
     );
     assert_eq!(site.take_reloads(), ["env bad", "code one"]);
-    site.workspace.run("rollback fleet --wait 1m");
     site.workspace.run("status code --wait 1m");
     assert_eq!(site.take_reloads(), [""; 0]);
 }

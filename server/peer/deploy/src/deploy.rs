@@ -1,14 +1,19 @@
 //! Deploys named files and directories atomically: unpack a release, check it, swap a symlink and reload.
 //!
-//! The [`Deployer`] observes one peer and selects the version that each name should have (`candidates`). Each
-//! service has a `sequence` that decides its steps, and each of its deployments a `worker` that runs them in its `releases`
-//! directory. Paths, owners and commands come only from the machine's `definitions`, which `slots` follows while the peer
-//! runs.
+//! A `service` has one or more artifacts, and each of those is a `deployment` on this machine. These parts run them:
+//!
+//! 1. `definitions` reads the services from the local configuration and the fleet configuration. Paths, owners and commands
+//!    come from nowhere else.
+//! 2. `grouping` puts the services that share a turn in one group, and `lifecycle` starts a `sequence` for each group.
+//! 3. The [`Deployer`] observes one peer. `candidates` selects the version that each name should have, and keeps the servers'
+//!    orders.
+//! 4. The `sequence` decides and takes a group's steps. Its first page lists them.
+//! 5. `worker` performs them, with `releases` on the disk, `systemd` and `url_check`. `group_states` stores a group's phase.
+//! 6. `status` combines the reports for the servers.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::clock;
@@ -26,7 +31,7 @@ use parking_lot::Mutex;
 use shared::gossip::runtime::millis;
 use shared::gossip::trust::Trust;
 use shared::ids::{FileId, PeerId};
-use shared::wire::deployment::{Attributes, DeploymentState};
+use shared::wire::deployment::DeploymentState;
 use shared::wire::signed::{Signature, SignedUpdate};
 use shared::wire::status::Revision;
 use shared::wire::update::FileUpdate;
@@ -35,21 +40,26 @@ use tokio::time::Instant;
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::{Reader, Sources};
+use crate::deploy::deployment::Deployment;
 use crate::deploy::destination::Destination;
 use crate::deploy::error::DeployError;
+use crate::deploy::group_states::GroupStates;
 use crate::deploy::room::Room;
 use crate::deploy::sequence::host::{Outcome, Report, RoomRequest};
+use crate::deploy::service::Service;
 use crate::deploy::status::{Statuses, Warning};
-use crate::deploy::target::Target;
 use crate::results::{ExportResults, Requests};
 
 mod candidates;
+pub mod conflicts;
 pub mod definitions;
+pub mod deployment;
 pub mod destination;
 mod early_copies;
 pub mod effects;
 mod error;
 mod file_times;
+pub mod group_states;
 pub mod grouping;
 mod incumbent;
 mod known;
@@ -64,41 +74,20 @@ mod repair;
 mod room;
 mod seeds;
 pub mod sequence;
+pub mod service;
 pub mod service_reports;
 pub mod shared_paths;
 mod shared_review;
 mod spare;
 mod status;
 mod symlinks;
-pub mod systemd;
-pub mod target;
+mod systemd;
 mod unpack;
 mod url_check;
 mod worker;
 
 /// Number of deployments that may use the disk at once, each on a thread.
 const MAX_DISK_THREADS: usize = 8;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deployment {
-    pub name: QualifiedName,
-    /// Absolute path of the symlink to the live release.
-    pub path: PathBuf,
-    /// Validates a release before it goes live.
-    pub check: Option<Program>,
-    /// Runs after a release has gone live.
-    pub reload: Option<Program>,
-    /// Time after which `check` or `reload` is killed.
-    pub timeout: Duration,
-    pub attributes: Attributes,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Program {
-    /// Absolute, so that it never resolves to a published file in the working directory.
-    pub path: PathBuf,
-    pub args: Vec<String>,
-}
 
 /// Settings of all deployments.
 #[derive(Debug, Clone, Default)]
@@ -112,8 +101,6 @@ pub struct Options {
     /// Whether that filter also applies beside deployments, because the peer has another use for files.
     pub keeps_filter: bool,
     pub reader: Option<Arc<dyn Reader>>,
-    /// Where to remember the deployments for the next run.
-    pub data_dir: Option<PathBuf>,
 }
 
 impl Options {
@@ -144,15 +131,17 @@ pub struct Deployer {
     /// Announces every change of `statuses`.
     changed: watch::Sender<()>,
     /// The deployments to remember for the next run.
-    known: watch::Sender<Vec<Arc<Target>>>,
+    known: watch::Sender<Vec<Deployment>>,
+    group_states: Arc<GroupStates>,
     results: ExportResults,
     tasks: Tasks,
 }
 
 impl Deployer {
     /// Starts the deployments, which run until `tasks` is cancelled. The caller registers the result as an observer.
-    pub fn spawn(local: Vec<Target>, options: Options, tasks: &Tasks) -> Arc<Self> {
-        let known = options.data_dir.as_deref().map_or_default(known::load);
+    pub fn spawn(local: Vec<Arc<Service>>, data_dir: &Path, options: Options, tasks: &Tasks) -> Arc<Self> {
+        // Single runs on one data directory have nothing to do with each other.
+        let known = if options.is_one_run { Vec::new() } else { known::load(data_dir) };
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref(), &known);
         let deployer = Arc::new(Self {
             room: Arc::new(Room::new(options.keep_free_bytes)),
@@ -166,15 +155,15 @@ impl Deployer {
             last_claim: AtomicU64::new(clock::now_ms()),
             changed: watch::Sender::new(()),
             known: watch::Sender::new(known.clone()),
+            group_states: Arc::new(GroupStates::load(data_dir, &known)),
             results: ExportResults::default(),
             tasks: tasks.clone(),
         });
         deployer.statuses.lock().services.overtake(clock::now_ms());
         deployer.results.set_deployer(&deployer);
-        if let Some(data_dir) = deployer.options.data_dir.clone() {
-            tasks.spawn(
-                tasks.token().clone().run_until_cancelled_owned(known::keep(data_dir, deployer.known.subscribe())),
-            );
+        if !deployer.options.is_one_run {
+            let keep = known::keep(data_dir.to_owned(), deployer.known.subscribe());
+            tasks.spawn(tasks.token().clone().run_until_cancelled_owned(keep));
         }
         deployer.start_first(definitions, &known);
         tasks.spawn(tasks.token().clone().run_until_cancelled_owned(symlinks::watch(Arc::clone(&deployer))));
@@ -224,7 +213,7 @@ impl Deployer {
     /// Returns the health of each deployment that runs a release.
     pub fn health(&self) -> Vec<(QualifiedName, Health)> {
         let statuses = self.statuses.lock();
-        let reports = statuses.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
+        let reports = statuses.slots.values().filter_map(|slot| Some((slot.deployment.name(), slot.report.as_ref()?)));
         reports.filter(|(_, it)| it.runs.is_some()).map(|(name, it)| (name.clone(), it.health.clone())).collect()
     }
 
@@ -263,41 +252,53 @@ impl Deployer {
         }
     }
 
-    /// Passes on a deployment's report: its record first, so that a server never sees a result without it.
-    fn report(&self, index: usize, report: Report) {
+    /// Passes on the reports of a group and of its deployments `indices`.
+    ///
+    /// The records come before the results, so that a server never sees a result without its record. The group's slot is among
+    /// them, so a server also knows of a trial's slot before it sees the trial end.
+    fn report(&self, indices: &[usize], group: Option<ServiceReport>, reports: Vec<Report>) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
-        let before = statuses.set(index, report.clone());
-        if before.as_ref() == Some(&report) {
+        let mut has_news = group.is_some_and(|group| statuses.services.set(indices.to_vec(), group));
+        if has_news {
+            statuses.review_services();
+        }
+
+        let mut has_new_trial = false;
+        let mut outcomes = Vec::new();
+        for (&index, report) in indices.iter().zip(reports) {
+            let before = statuses.get(index);
+            if before == Some(&report) {
+                continue;
+            }
+            has_news = true;
+            has_new_trial |=
+                before.is_none_or(|it| (&it.trial, it.is_bystander) != (&report.trial, report.is_bystander));
+
+            // After another push, another attempt follows at once.
+            let is_news = |it: &&Outcome| {
+                before.and_then(|before| before.outcome.as_ref()) != Some(it)
+                    && it.pushes >= candidates.wanted(index).pushes
+            };
+            outcomes.extend(report.outcome.as_ref().filter(is_news).map(|it| (index, it.clone())));
+            statuses.set(index, report);
+        }
+        if !has_news {
             return;
         }
-        if before
-            .as_ref()
-            .is_some_and(|before| before.trial == report.trial && before.is_bystander == report.is_bystander)
-        {
-            self.results.set_summary(statuses.summary());
-        } else {
+
+        if has_new_trial {
             self.publish(&statuses);
+        } else {
+            self.results.set_summary(statuses.summary());
         }
         self.review_dependencies(&candidates, &mut statuses);
-        let before = before.and_then(|before| before.outcome);
-        // After another push, another attempt follows at once.
-        let is_news = |it: &Outcome| before.as_ref() != Some(it) && it.pushes >= candidates.wanted(index).pushes;
-        let Some(Outcome { update, result, .. }) = report.outcome.filter(is_news) else { return };
-        let is_withdrawn = result.is_none();
-        match candidates.finish(index, &update, result) {
-            None if is_withdrawn => self.results.publish_retry(&update, true),
-            combined => self.publish_result(combined),
-        }
-    }
-
-    /// Passes on the report of the service that has the deployment `index`.
-    fn report_service(&self, index: usize, report: ServiceReport) {
-        let mut statuses = self.statuses.lock();
-        let Some(indices) = statuses.sequences.iter().find(|it| it.contains(&index)).cloned() else { return };
-        if statuses.services.set(indices, report) {
-            statuses.review_services();
-            self.results.set_summary(statuses.summary());
+        for (index, Outcome { update, result, .. }) in outcomes {
+            let is_withdrawn = result.is_none();
+            match candidates.finish(index, &update, result) {
+                None if is_withdrawn => self.results.publish_retry(&update, true),
+                combined => self.publish_result(combined),
+            }
         }
     }
 
@@ -330,9 +331,9 @@ impl Deployer {
         }
     }
 
-    fn report_warning(&self, target: &Target, subject: Warning, text: Option<String>) {
+    fn report_warning(&self, deployment: &Deployment, subject: Warning, text: Option<String>) {
         let mut statuses = self.statuses.lock();
-        if statuses.set_warning(target, subject, text) {
+        if statuses.set_warning(deployment, subject, text) {
             self.results.set_summary(statuses.summary());
         }
     }
@@ -388,11 +389,11 @@ impl Deployer {
         let deployments = candidates.deployments_named(update);
         let reserve_bytes = candidates.largest_bytes().max(update.size_bytes);
         let statuses = self.statuses.lock();
-        let targets = deployments.iter().filter_map(|index| statuses.slots.get(index)).map(|slot| &*slot.target);
-        targets
-            .filter(|it| it.removal.is_none())
-            .min_by_key(|it| !it.has_hard_links)
-            .map(|it| Destination::of(it, reserve_bytes, Arc::clone(&self.room.early_copies)))
+        let named = deployments.iter().filter_map(|index| statuses.slots.get(index)).map(|slot| &slot.deployment);
+        named
+            .filter(|it| it.removal().is_none())
+            .min_by_key(|it| !it.artifact.has_hard_links)
+            .map(|it| Destination::of(&it.artifact, reserve_bytes, Arc::clone(&self.room.early_copies)))
     }
 
     async fn blocking<T: Send + 'static>(

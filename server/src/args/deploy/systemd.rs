@@ -6,74 +6,69 @@ use std::time::Duration;
 
 use grapevine_base::flag_values::duration;
 use grapevine_control::wire::systemd::{PortDrain, Systemd, Unit};
-use grapevine_deploy::deploy::Program;
-use grapevine_deploy::deploy::systemd::arguments;
-use grapevine_deploy::deploy::target::HealthCheck;
-use toml::{Table, Value};
+use grapevine_deploy::deploy::service::{HealthCheck, Program, Service, systemctl_arguments};
+use toml::Value;
 use url::Url;
 
-use super::{Commands, Reader, boolean, field, items, refuse_rest, string, text_of};
+use super::keys::Keys;
+use super::reader::Reader;
+use super::values::{boolean, items, string, text_of};
 
 const MAX_UNITS: usize = 32;
 
-/// Removes the keys from `table`. The paths of the unit files are still relative.
-pub(super) fn read(table: &mut Table) -> Result<Systemd, String> {
-    let units = field(table, "unit", |value| list(value, unit))?.unwrap_or_default();
-    let unit_files = field(table, "unit-file", |value| list(value, unit_file))?.unwrap_or_default();
+/// The paths of the unit files are still relative.
+pub(super) fn read(keys: &mut Keys) -> Result<Systemd, String> {
+    let units = keys.take("unit", |value| list(value, unit))?.unwrap_or_default();
+    let unit_files = keys.take("unit-file", |value| list(value, unit_file))?.unwrap_or_default();
     if units.is_empty() && !unit_files.is_empty() {
         return Err("unit-file: also set `unit`".to_owned());
     }
 
-    let has_port = table.iter().any(|(key, value)| key.eq_ignore_ascii_case("drain") && value.is_table());
-    let (drain, drain_wait) = if has_port { field(table, "drain", port_drain)? } else { None }.unzip();
-    let lacks_timeout =
-        drain.is_some_and(|it| it.delays) && !table.keys().any(|key| key.eq_ignore_ascii_case("timeout"));
-    Ok(Systemd { units, unit_files, drain, drain_wait: drain_wait.flatten(), lacks_timeout, ..Systemd::default() })
+    let has_port = keys.peek("drain").is_some_and(|(_, value)| value.is_table());
+    let (drain, drain_wait) = if has_port { keys.take("drain", port_drain)? } else { None }.unzip();
+    Ok(Systemd { units, unit_files, drain, drain_wait: drain_wait.flatten(), ..Systemd::default() })
 }
 
-/// Fails if a `[[peer.deploy]]` table has any of the keys.
-pub(super) fn refuse(table: &Table) -> Result<(), String> {
-    if read(&mut table.clone()) == Ok(Systemd::default()) {
-        return Ok(());
+/// Makes the paths of the unit files lead through the symlink of the first artifact.
+pub(super) fn locate_unit_files(Service { artifacts, systemd, .. }: &mut Service) {
+    let Some(link) = artifacts.first().map(|first| &first.path) else { return };
+    for (_, path) in &mut systemd.unit_files {
+        // The artifact may be the unit file itself.
+        *path = if link.ends_with(&path) { link.clone() } else { link.join(&path) };
     }
-    Err("unit, unit-file and a port drain belong in a [[peer.service]] table".to_owned())
 }
 
 /// Adds the commands that the definition leaves to systemd.
-pub(super) fn supply(
-    systemd: &Systemd,
-    reader: Reader<'_>,
-    commands: &mut Commands,
-    stop: &mut Option<Program>,
-) -> Result<(), String> {
+pub(super) fn supply(service: &mut Service, reader: Reader<'_>) -> Result<(), String> {
+    let systemd = &service.systemd;
     let systemctl = |key: &str, verb, units: &[Unit]| match reader.command(&"systemctl".into()) {
-        Ok(Program { path, .. }) => Ok(Program { path, args: arguments(verb, units) }),
+        Ok(Program { path, .. }) => Ok(Program { path, args: systemctl_arguments(verb, units) }),
         Err(reason) => {
             Err(format!("{key}: {reason}; on a machine without systemd, use commands for `reload` and `drain`"))
         }
     };
 
     if !systemd.units.is_empty() {
-        commands.reload.get_or_insert(systemctl("unit", "restart", &systemd.units)?);
-        stop.get_or_insert(systemctl("unit", "stop", &systemd.units)?);
+        service.reload.get_or_insert(systemctl("unit", "restart", &systemd.units)?);
+        service.stop.get_or_insert(systemctl("unit", "stop", &systemd.units)?);
     }
 
     let Some(drain) = systemd.drain else { return Ok(()) };
-    if commands.undrain.is_some() {
+    if service.undrain.is_some() {
         return Err("undrain: remove this key; the peer reopens the port itself".to_owned());
     }
-    if commands.health.as_ref().is_some_and(|health| is_blocked(health, drain)) {
+    if service.health.as_ref().is_some_and(|health| is_blocked(health, drain)) {
         return Err("health: the drain would delay the check too; use 127.0.0.1, and set Host in `headers`".to_owned());
     }
     // A unit is active as soon as its process exists, which may be long before it listens.
-    if commands.health.is_none() {
+    if service.health.is_none() {
         return Err(
             "drain: a port drain needs `health`, which shows when the service accepts connections again".to_owned()
         );
     }
     // Unlike a start, this restores the rule if a firewall's reload has deleted it.
-    commands.drain = Some(systemctl("drain", "reload-or-restart", &[drain.unit()])?);
-    commands.undrain = Some(systemctl("drain", "stop", &[drain.unit()])?);
+    service.drain = Some(systemctl("drain", "reload-or-restart", &[drain.unit()])?);
+    service.undrain = Some(systemctl("drain", "stop", &[drain.unit()])?);
     Ok(())
 }
 
@@ -116,16 +111,16 @@ fn unit_file(text: &str) -> Result<(Unit, PathBuf), String> {
 }
 
 fn port_drain(value: &Value) -> Result<(PortDrain, Option<Duration>), String> {
-    let mut table = value.as_table().cloned().unwrap_or_default();
+    let mut keys = Keys::new(value.as_table().cloned().unwrap_or_default());
     let number = |value: &Value| {
         text_of(value)
             .ok()
             .and_then(|text| text.parse().ok())
             .ok_or_else(|| "expected one number from 1 to 65535".to_owned())
     };
-    let port = field(&mut table, "port", number)?;
-    let delays = field(&mut table, "delay", boolean)?.unwrap_or(false);
-    let wait = field(&mut table, "wait", |value| duration(&text_of(value)?))?;
-    refuse_rest(&table, "port, delay and wait")?;
+    let port = keys.take("port", number)?;
+    let delays = keys.take("delay", boolean)?.unwrap_or(false);
+    let wait = keys.take("wait", |value| duration(&text_of(value)?))?;
+    keys.finish()?;
     Ok((PortDrain { port: port.ok_or("the table needs a port")?, delays }, wait))
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use axum::http::{HeaderName, HeaderValue};
-use grapevine_deploy::deploy::target::{HealthCheck, UrlOptions};
+use grapevine_deploy::deploy::service::{HealthCheck, UrlOptions};
 use toml::Value;
 use url::Url;
 
-use super::{boolean, field, items, refuse_rest, string, text_of};
+use super::keys::Keys;
+use super::values::{boolean, items, string, text_of};
 
 const EXPECTED: &str = "expected one http:// or https:// URL, or a command";
 
@@ -23,16 +24,16 @@ pub(super) fn is_meant(text: &str) -> bool {
 }
 
 pub(super) fn parse(value: &Value) -> Result<HealthCheck, String> {
-    let Some(mut table) = value.as_table().cloned() else {
+    let Some(mut keys) = value.as_table().cloned().map(Keys::new) else {
         return Ok(HealthCheck::Url(url(value)?, UrlOptions::default()));
     };
 
-    let url = field(&mut table, "url", url)?;
+    let url = keys.take("url", url)?;
     let options = UrlOptions {
-        headers: field(&mut table, "headers", headers)?.unwrap_or_default(),
-        skips_verification: field(&mut table, "verify", boolean)? == Some(false),
+        headers: keys.take("headers", headers)?.unwrap_or_default(),
+        skips_verification: keys.take("verify", boolean)? == Some(false),
     };
-    refuse_rest(&table, "url, headers and verify")?;
+    keys.finish()?;
     Ok(HealthCheck::Url(url.ok_or("the table needs a url")?, options))
 }
 

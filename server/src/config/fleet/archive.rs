@@ -3,10 +3,11 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use grapevine_api::fleet_preview::{Archive, PreviewError};
 use grapevine_deploy::deploy::definitions::Definitions;
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::service::Service;
 use shared::content::tree_index::Listed;
 use shared::wire::directory::{DirectoryError, Kind};
 use shared::wire::labels::Labels;
@@ -71,7 +72,7 @@ impl Configuration {
         Ok(Self { documents, misplaced })
     }
 
-    pub(super) fn define(&self, machine: Machine<'_>, local: Vec<Target>) -> Definitions {
+    pub(super) fn define(&self, machine: Machine<'_>, local: Vec<Arc<Service>>) -> Definitions {
         define(self.documents.iter().map(|document| document.as_ref().map_err(String::clone)), machine, local)
     }
 

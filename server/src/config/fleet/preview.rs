@@ -9,11 +9,11 @@ use grapevine_api::fleet_preview::{Audience, Predictor, PreviewError, Proposal};
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::fleet_preview::{Effect, EffectOut, FleetPreviewOut, UnmatchedOut};
 use grapevine_deploy::deploy::definitions::Definitions;
-use grapevine_deploy::deploy::target::{Service, Target};
-use grapevine_deploy::deploy::{Deployment, effects};
+use grapevine_deploy::deploy::deployment::Deployment;
+use grapevine_deploy::deploy::effects;
+use grapevine_deploy::deploy::service::{Artifact, Service};
 use grapevine_fleet::followers::{Follower, LocalDeployment};
 use shared::format::{counted, listed, natural, truncated};
-use shared::wire::deployment::Attributes;
 use shared::wire::labels::Labels;
 
 use super::archive::{Configuration, find_misplaced};
@@ -123,10 +123,10 @@ impl<'a> Survey<'a> {
     ) -> Result<Option<Vec<Finding>>, Vec<String>> {
         let machine =
             Machine { labels: &follower.labels, is_remote: true, is_visible: &|name| self.audience.may_see(name) };
-        let own = Target::config_from(self.name.clone(), Path::new("DATA-DIR"));
-        let local: Vec<_> = follower.local.iter().map(local_target).chain([own]).collect();
+        let own = Service::config_from(self.name.clone(), Path::new("DATA-DIR"));
+        let local: Vec<_> = follower.local.iter().map(local_service).chain([own]).map(Arc::new).collect();
 
-        let Definitions { targets, mut problems } = self.proposed.define(machine, local.clone());
+        let Definitions { services, mut problems } = self.proposed.define(machine, local.clone());
         problems.extend(self.proposed.misplaced.clone());
         if !problems.is_empty() {
             return Err(problems);
@@ -135,8 +135,8 @@ impl<'a> Survey<'a> {
         let Some(before) = current.map(|it| it.define(machine, local)).filter(|it| it.problems.is_empty()) else {
             return Ok(None);
         };
-        let has_release = |target: &Target| !follower.unreleased.contains(&target.name().key());
-        let effects = effects::predict(before.targets, &targets, has_release).map_err(|problem| vec![problem])?;
+        let has_release = |artifact: &Artifact| !follower.unreleased.contains(&artifact.name.key());
+        let effects = effects::predict(&before.services, &services, has_release).map_err(|problem| vec![problem])?;
         Ok(Some(by_service(effects)))
     }
 
@@ -165,24 +165,15 @@ impl<'a> Survey<'a> {
 }
 
 /// Machines report enough of a local table to find conflicts, but none of its commands.
-fn local_target(LocalDeployment { name, path, service }: &LocalDeployment) -> Target {
-    let deployment = Deployment {
-        name: name.clone(),
-        path: path.into(),
-        check: None,
-        reload: None,
-        timeout: Duration::ZERO,
-        attributes: Attributes::default(),
-    };
-    let service = service.clone().map(|name| Service { name, policy: None, reload: None, stop: None });
-    Target { service, ..deployment.into() }
+fn local_service(LocalDeployment { name, path, service }: &LocalDeployment) -> Service {
+    Service { name: service.clone(), ..Artifact::new(name.clone(), path.into()).into() }
 }
 
-fn by_service(effects: Vec<(Effect, Arc<Target>)>) -> Vec<Finding> {
+fn by_service(effects: Vec<(Effect, Deployment)>) -> Vec<Finding> {
     let mut findings: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for (effect, target) in effects {
-        let name = target.name().to_string();
-        let service = target.service_name().map(str::to_owned);
+    for (effect, deployment) in effects {
+        let name = deployment.name().to_string();
+        let service = deployment.service.name.clone();
         let undeclared = service.is_none().then(|| name.clone());
         findings.entry((effect, service, undeclared)).or_default().insert(name);
     }

@@ -148,7 +148,7 @@ impl Fleet {
         assert!(!unit_changes.contains("mail"), "{unit_changes}");
     }
 
-    /// The tables form one service: they change together within one drain, and each runs its own `reload`.
+    /// The tables share a turn, and get the default policy. They change together within one drain, and each runs its own `reload`.
     async fn change_bare_tables(&self) {
         assert_eq!(self.steps("site"), NO_STEPS);
 
@@ -156,7 +156,7 @@ impl Fleet {
         self.installation.run("machines hold web-1");
         self.push_page("site", "version 3\n");
         self.wait_for_delivery("site/app");
-        assert_eq!(self.put_with_scoped_token("site/env", "version 2\n").await, 200);
+        assert_eq!(self.put_with_scoped_token("site/env", "version 2\n").await, 202);
         self.wait_for_delivery("site/env");
         assert_eq!(self.steps("site"), changes(&["web-2", "web-2"]));
         for name in ["site/app", "site/env"] {

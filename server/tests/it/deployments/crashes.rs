@@ -10,7 +10,7 @@ use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::ids::Version;
 use shared::rng::Rng;
 
-use crate::deployments::Site;
+use crate::deployments::{Site, UNSTAGED};
 
 /// Pushes `page`, and kills the peer while the hook `step` runs for it.
 async fn kill_during(site: &mut Site, step: &str, page: &str) {
@@ -84,8 +84,8 @@ async fn interrupted_restore_is_completed() {
 }
 
 #[tokio::test]
-async fn release_that_is_overtaken_after_a_kill_stays_until_the_next_change() {
-    let mut site = Site::start("", &[]).await;
+async fn version_that_is_overtaken_after_a_kill_stays_until_the_next_change() {
+    let mut site = Site::start(UNSTAGED, &[]).await;
     site.push("a", 0);
     site.workspace.write("hold-reload", "");
     site.workspace.write("site/page", "b");

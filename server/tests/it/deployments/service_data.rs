@@ -29,10 +29,7 @@ async fn failing_commands_cannot_change_the_live_release_through_links() {
             format!("#!/bin/sh\nif [ $1 = {step} ] && grep -q bad page; then echo new >generated; exit 1; fi\n");
         write_script(site.workspace.path("hook.new"), script);
         fs::rename(site.workspace.path("hook.new"), site.workspace.path("hook")).unwrap();
-        site.workspace.write("site/page", format!("bad {step}"));
-        site.workspace.run("push site --detach");
-        site.web.process().wait_for_log(format!("failed: {step}: "));
-        // A failed check is repeated, and each run writes again.
+        assert!(site.push(&format!("bad {step}"), 1).contains(&format!("failed: {step}: ")));
         let is_intact =
             async || site.workspace.read("srv/live/generated") == "published" && modified().cmp(&before) == age;
         eventually("the live file is intact", is_intact).await;

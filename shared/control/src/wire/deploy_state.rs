@@ -1,4 +1,7 @@
-//! The whole state file of a deployment.
+//! The state file of a deployment, and the state of the services that share a turn.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use shared::ids::{ContentHash, FileId, Version};
@@ -13,6 +16,8 @@ use crate::wire::turn::{HoldMark, PolicyRecord};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "the stored format")]
 pub struct State {
+    #[serde(default = "Format::oldest")]
+    pub format: Format,
     #[serde(flatten)]
     pub releases: DeploymentState,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -30,7 +35,7 @@ pub struct State {
     /// How often the peer has started with the pending release unfinished, and has come to its reload.
     #[serde(default)]
     pub restarts: u32,
-    /// Whether `drain` may have run. It is only read, from a file of Grapevine 0.5.0 or earlier, which has no `service`.
+    /// Whether `drain` may have run, in a file of [`Format::WithGroup`] that has no `service`.
     #[serde(default, skip_serializing)]
     pub must_undrain: bool,
     /// Whether the pending release has passed its health check, so that `undrain` may have run.
@@ -72,19 +77,42 @@ pub struct State {
     /// Whether the service may have been running before its first release.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_adopted: bool,
-    /// Set during a change. A service has no directory, and its deployments can be regrouped, so its state is stored with
-    /// its first deployment and those that change.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub service: Option<ServiceState>,
+    /// A copy of its group's state, in a file of [`Format::WithGroup`].
+    #[serde(default, skip_serializing)]
+    pub service: Option<GroupState>,
 }
 
-/// The progress of one service through a change. The default is a service that is not changing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Format {
+    /// Up to Grapevine 0.7.0, the state of a group was in the files of its deployments.
+    WithGroup,
+    #[default]
+    Releases,
+}
+
+impl Format {
+    fn oldest() -> Self {
+        Self::WithGroup
+    }
+}
+
+/// An item of a peer's `changes.json`: the state of one group, under the paths of its artifacts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceState {
+pub struct GroupRecord {
+    pub paths: BTreeSet<PathBuf>,
+    /// The machine's latest hold at the time. A later one has ended the slot.
+    pub hold: HoldMark,
+    pub state: GroupState,
+}
+
+/// The progress of the services that share a turn through a change. The default is a group that is not changing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupState {
     pub phase: Phase,
     pub slot: Option<HeldSlot>,
     /// The names that have changed since it was last back.
-    pub names: Vec<NameKey>,
+    pub names: BTreeSet<NameKey>,
     /// How long it must stay healthy before the change is over. A candidate has its own soak.
     pub soak_ms: u64,
     /// Whether the other machines wait for that soak.

@@ -31,7 +31,7 @@ pub struct KnownDeployment {
     pub ready_options: UrlOptions,
     pub drain: Option<Command>,
     pub undrain: Option<Command>,
-    pub timeout_ms: u64,
+    pub timeout_ms: Option<u64>,
     pub attributes: Attributes,
     /// Each path, and whether it is created as a directory.
     pub shared: Vec<(PathBuf, bool)>,
@@ -73,9 +73,9 @@ pub struct Lack {
     pub table: Arc<str>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownService {
-    pub name: String,
+    pub name: Option<String>,
     pub policy: Option<Policy>,
     pub reload: Option<Command>,
     pub stop: Option<Command>,
@@ -96,9 +96,10 @@ pub enum Removal {
     Ended,
 }
 
-/// Where a deployment is defined.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Where a service is defined.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Source {
+    #[default]
     Local,
     /// It deploys the fleet configuration, with built-in steps.
     ConfigFrom,

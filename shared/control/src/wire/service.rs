@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 pub struct Membership {
     /// The same for all deployments of the machine that share a turn.
     pub group: NameKey,
-    /// `None` for a `[[peer.deploy]]` table.
+    /// `None` for a service without a name.
     pub service: Option<String>,
     /// The service's policy, in JSON.
     pub policy: Option<String>,

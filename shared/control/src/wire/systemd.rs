@@ -23,9 +23,6 @@ pub struct Systemd {
     /// How long that drain waits for open connections, if the definition says so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain_wait: Option<Duration>,
-    /// Whether that drain delays connections, and the definition leaves `timeout` at its default.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub lacks_timeout: bool,
     /// The drains of earlier definitions, whose ports may still be closed.
     pub former_drains: BTreeSet<PortDrain>,
 }

@@ -1,4 +1,4 @@
-//! Combines the local deployments with those of the fleet configuration, and has the built-in steps that deploy it.
+//! Combines the local services with those of the fleet configuration, and has the built-in steps that deploy it.
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -12,11 +12,12 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::deploy::Deployer;
-use crate::deploy::grouping::obstacle;
+use crate::deploy::deployment::{Deployment, deployments};
+use crate::deploy::grouping::{obstacle, without_absent};
 use crate::deploy::ordering::Adoption;
 use crate::deploy::sequence::host::Report;
+use crate::deploy::service::{Artifact, Service};
 use crate::deploy::status::Warning;
-use crate::deploy::target::{Source, Target};
 use crate::hook::Step;
 
 /// How long a fleet configuration waits for the downloads that it causes.
@@ -24,32 +25,32 @@ const MAX_DOWNLOAD_WAIT: Duration = Duration::from_mins(5);
 
 /// Parses a fleet configuration for this machine.
 pub trait Reader: Debug + Send + Sync {
-    /// Adds the deployments that `dir` defines to `local`. Blocking.
-    fn read(&self, dir: &Path, local: Vec<Target>) -> Definitions;
+    /// Adds the services that `dir` defines to `local`. Blocking.
+    fn read(&self, dir: &Path, local: Vec<Arc<Service>>) -> Definitions;
     /// Describes a file in `dir` whose deployments are not read. Blocking.
     fn find_misplaced(&self, dir: &Path) -> Option<String>;
 }
 
 #[derive(Debug, Default)]
 pub struct Definitions {
-    /// The valid deployments, which can run together.
-    pub targets: Vec<Target>,
+    /// The valid services, which can run together.
+    pub services: Vec<Arc<Service>>,
     /// One message for each file or table that is invalid.
     pub problems: Vec<String>,
 }
 
 #[derive(Debug)]
 pub(super) struct Sources {
-    /// Includes the deployment of the fleet configuration.
-    local: Vec<Target>,
+    /// Includes the service of the fleet configuration.
+    local: Vec<Arc<Service>>,
 }
 
 impl Sources {
     /// An invalid table must not keep the others from starting. The health check reports it. Blocks briefly.
     pub(super) fn read_at_start(
-        local: Vec<Target>,
+        local: Vec<Arc<Service>>,
         reader: Option<&dyn Reader>,
-        known: &[Arc<Target>],
+        known: &[Deployment],
     ) -> (Self, Definitions) {
         let definitions = read(reader, None, local.clone(), known);
         (Self { local }, definitions)
@@ -61,30 +62,43 @@ impl Sources {
 fn read(
     reader: Option<&dyn Reader>,
     release: Option<PathBuf>,
-    local: Vec<Target>,
-    known: &[Arc<Target>],
+    local: Vec<Arc<Service>>,
+    known: &[Deployment],
 ) -> Definitions {
-    let configuration = local.iter().find(|target| target.source == Source::ConfigFrom);
     // The symlink may move while the files are being read.
-    let dir = release.or_else(|| configuration?.deployment.path.canonicalize().ok());
-    let mut definitions = match reader.zip(dir) {
+    let dir = release.or_else(|| configuration(&local)?.artifact.path.canonicalize().ok());
+    let Definitions { services, mut problems } = match reader.zip(dir) {
         Some((reader, dir)) => reader.read(&dir, local),
-        None => Definitions { targets: local, problems: Vec::new() },
+        None => Definitions { services: local, problems: Vec::new() },
     };
-    let deployed: Vec<_> = known.iter().filter(|target| target.has_releases()).cloned().collect();
-    let is_moved = |target: &Target| deployed.iter().any(|it| it.is_ended_by(target));
-    definitions.targets.retain(|target| target.removal.is_none() || target.has_releases() || is_moved(target));
-    if let Some(problem) = obstacle(&deployed, &definitions.targets) {
-        definitions.problems.insert(0, problem);
-        definitions.targets = known.iter().filter(|it| it.removal.is_none()).map(|it| Target::clone(it)).collect();
+
+    let deployed: Vec<_> = known.iter().filter(|it| it.artifact.has_releases()).cloned().collect();
+    let services = without_absent(services, &deployed, Artifact::has_releases);
+    let Some(problem) = obstacle(&deployed, &services) else { return Definitions { services, problems } };
+    problems.insert(0, problem);
+    Definitions { services: services_of(known.iter().filter(|it| it.removal().is_none())), problems }
+}
+
+fn configuration(services: &[Arc<Service>]) -> Option<Deployment> {
+    deployments(services).find(|it| it.service.is_configuration())
+}
+
+/// Returns the services of these deployments, each with only those artifacts.
+fn services_of<'a>(deployments: impl Iterator<Item = &'a Deployment>) -> Vec<Arc<Service>> {
+    let mut services: Vec<Service> = Vec::new();
+    for deployment @ Deployment { service, artifact } in deployments {
+        match services.iter_mut().find(|it| it.is_same(service)) {
+            Some(known) => known.artifacts.push(Arc::clone(artifact)),
+            None => services.push(deployment.alone()),
+        }
     }
-    definitions
+    services.into_iter().map(Arc::new).collect()
 }
 
 impl Deployer {
     /// Replaces the local deployments. If they are invalid or conflict with the fleet configuration, changes nothing
     /// and raises a condition. Returns whether it has replaced them.
-    pub async fn reconfigure(self: &Arc<Self>, local: Result<Vec<Target>, String>) -> bool {
+    pub async fn reconfigure(self: &Arc<Self>, local: Result<Vec<Arc<Service>>, String>) -> bool {
         let mut sources = self.sources.lock().await;
         let replace = async {
             let local = local?;
@@ -121,7 +135,7 @@ impl Deployer {
         self.statuses.lock().invalid_tables.first().cloned()
     }
 
-    async fn read(&self, release: Option<PathBuf>, local: Vec<Target>) -> Result<Definitions, String> {
+    async fn read(&self, release: Option<PathBuf>, local: Vec<Arc<Service>>) -> Result<Definitions, String> {
         let reader = self.options.reader.clone();
         let known = self.statuses.lock().known();
         self.blocking(move || Ok(read(reader.as_deref(), release, local, &known))).await
@@ -143,11 +157,11 @@ impl Deployer {
 
     async fn check_configuration(&self, release: PathBuf) -> Result<(), String> {
         let sources = self.sources.lock().await;
-        let Definitions { targets, mut problems } = self.read(Some(release.clone()), sources.local.clone()).await?;
+        let Definitions { services, mut problems } = self.read(Some(release.clone()), sources.local.clone()).await?;
 
         // Earlier releases accepted misplaced files, so one is a fault only if it may be what has dropped a deployment.
-        let is_dropped = |it: &Target| it.removal.is_none() && !targets.iter().any(|new| new.is_same(it));
-        if self.statuses.lock().defined.iter().any(is_dropped) {
+        let is_dropped = |it: Deployment| it.removal().is_none() && !deployments(&services).any(|new| new.is_same(&it));
+        if deployments(&self.statuses.lock().defined).any(is_dropped) {
             let reader = self.options.reader.clone();
             problems.extend(self.blocking(move || Ok(reader.and_then(|it| it.find_misplaced(&release)))).await?);
         }
@@ -165,20 +179,21 @@ impl Deployer {
     /// Applies the fleet configuration that has just been linked.
     pub(super) async fn apply_configuration(self: &Arc<Self>) -> Result<(), String> {
         let sources = self.sources.lock().await;
-        if let Some(own) = sources.local.iter().find(|target| target.source == Source::ConfigFrom) {
+        if let Some(own) = configuration(&sources.local) {
             let reader = self.options.reader.clone();
-            let link = own.deployment.path.clone();
+            let link = own.artifact.path.clone();
             let misplaced = self.blocking(move || Ok(reader.and_then(|it| it.find_misplaced(&link)))).await?;
-            self.report_warning(own, Warning::MisplacedFile, misplaced);
+            self.report_warning(&own, Warning::MisplacedFile, misplaced);
         }
 
         let definitions = self.read(None, sources.local.clone()).await?;
         {
             let mut statuses = self.statuses.lock();
-            let is_omitted =
-                |it: &&Target| it.removal.is_none() && definitions.targets.iter().all(|new| new.name() != it.name());
-            let name = |it: &Target| truncated(&it.name().to_string(), MAX_DEFINITION_BYTES).to_owned();
-            statuses.omitted = statuses.defined.iter().filter(is_omitted).map(name).take(MAX_ITEMS).collect();
+            let is_omitted = |it: &Deployment| {
+                it.removal().is_none() && deployments(&definitions.services).all(|new| new.name() != it.name())
+            };
+            let name = |it: Deployment| truncated(&it.name().to_string(), MAX_DEFINITION_BYTES).to_owned();
+            statuses.omitted = deployments(&statuses.defined).filter(is_omitted).map(name).take(MAX_ITEMS).collect();
         }
         self.define(definitions);
         Ok(())
@@ -218,8 +233,10 @@ impl Deployer {
         let candidates = self.candidates.lock();
         let statuses = self.statuses.lock();
         let views = statuses.views(&candidates);
-        let configuration = views.iter().find(|it| it.target.source == Source::ConfigFrom).map(|it| it.target.name());
-        let others = views.iter().zip(statuses.slots.values()).filter(|(it, _)| it.target.source != Source::ConfigFrom);
+        let configuration =
+            views.iter().find(|it| it.deployment.service.is_configuration()).map(|it| it.deployment.name());
+        let others =
+            views.iter().zip(statuses.slots.values()).filter(|(it, _)| !it.deployment.service.is_configuration());
 
         others.filter(|(_, slot)| slot.is_changed || slot.is_outdated).find_map(|(view, slot)| {
             // It has waited only for the configuration's own swap, and has yet to notice that this is over.

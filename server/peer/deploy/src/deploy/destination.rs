@@ -7,7 +7,7 @@ use grapevine_tree::unpack::kept::Kept;
 
 use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::releases::{linked_path, load_kept, placed_root, releases_in, releases_path};
-use crate::deploy::target::Target;
+use crate::deploy::service::Artifact;
 
 #[derive(Debug, Clone)]
 pub struct Destination {
@@ -19,13 +19,8 @@ pub struct Destination {
 }
 
 impl Destination {
-    pub(super) fn of(target: &Target, reserve_bytes: u64, early_copies: Arc<EarlyCopies>) -> Self {
-        Self {
-            link: target.deployment.path.clone(),
-            has_hard_links: target.has_hard_links,
-            reserve_bytes,
-            early_copies,
-        }
+    pub(super) fn of(artifact: &Artifact, reserve_bytes: u64, early_copies: Arc<EarlyCopies>) -> Self {
+        Self { link: artifact.path.clone(), has_hard_links: artifact.has_hard_links, reserve_bytes, early_copies }
     }
 
     /// Returns a directory on the disk of the releases.

@@ -1,4 +1,4 @@
-//! Groups the deployments of a machine into services, each of which one sequence runs. Does no I/O.
+//! Plans the services that a machine runs, and groups those that share a turn. Does no I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,101 +6,147 @@ use std::sync::Arc;
 use grapevine_control::wire::systemd::Systemd;
 use shared::wire::status::MAX_DEPLOYMENTS;
 
-use crate::deploy::target::{Removal, Target};
+use crate::deploy::deployment::{Deployment, deployments};
+use crate::deploy::service::{Artifact, Removal, Service};
 
-/// Returns the services that should run. `known` has the deployments that have run so far: one that is no longer
-/// `defined` stays until it has ended, and keeps out a new one that needs its path. One that has ended returns if its name
-/// gets another path.
-pub fn services(known: &[Arc<Target>], defined: &[Target]) -> Vec<Vec<Arc<Target>>> {
-    let former = |target: &Target| known.iter().find(|known| known.is_same(target));
-    let is_new = |target: &Target| former(target).is_none_or(|known| known.removal.is_some());
-    let removal = |target: &Target| {
-        let is_successor = |other: &Target| {
-            let is_moving = is_new(other) || target.removal == Some(Removal::Moved);
-            other.name() == target.name() && other.removal.is_none() && is_moving
-        };
-        if defined.iter().any(|other| other.overlaps(target)) {
-            Removal::Replaced
-        } else if defined.iter().any(is_successor) {
-            Removal::Moved
-        } else if defined.iter().any(|other| target.is_ended_by(other)) {
-            Removal::Stopped
-        } else {
-            Removal::Omitted
-        }
-    };
-    let undefined = known.iter().filter(|known| !defined.iter().any(|target| target.is_same(known)));
-    let unended = undefined
-        .filter(|it| it.removal != Some(Removal::Ended) || matches!(removal(it), Removal::Moved | Removal::Stopped));
-    let leave = |target: &Target| {
-        let left = Target { removal: Some(removal(target)), ..target.clone() };
-        let successor = defined.iter().find(|it| it.name() == target.name() && !it.shared.is_empty());
-        match (left.removal, successor, defined.iter().find(|it| target.is_ended_by(it))) {
-            // What becomes shared with a move is still in the release at the former path.
-            (Some(Removal::Moved), Some(successor), _) => Target { shared: successor.shared.clone(), ..left },
-            (Some(Removal::Stopped), _, Some(removed)) => Target { service: removed.service.clone(), ..left },
-            _ => left,
-        }
-    };
-    let leaving: Vec<_> = unended.map(|it| leave(it)).collect();
+/// The services that one sequence runs, in the order of their definitions. Those that are ending come last.
+pub type Group = Vec<Arc<Service>>;
+
+/// Returns the groups that should run. `known` has the deployments that have run so far: one that is no longer `defined`
+/// stays until it has ended, and keeps out a new one that needs its path. One that has ended returns if its name gets
+/// another path.
+pub fn groups(known: &[Deployment], defined: &[Arc<Service>]) -> Vec<Group> {
+    let wanted: Vec<_> = deployments(defined).collect();
+    let undefined = known.iter().filter(|known| !wanted.iter().any(|it| it.is_same(known)));
+    let leaving: Vec<_> = undefined.filter_map(|former| leave(former, known, &wanted)).collect();
+
     let mut names: BTreeSet<_> =
-        known.iter().filter(|it| it.removal != Some(Removal::Ended)).map(|known| known.name()).collect();
+        known.iter().filter(|it| it.removal() != Some(Removal::Ended)).map(|it| it.name().clone()).collect();
+    let mut may_start = |artifact: &&Arc<Artifact>| {
+        let is_taken = leaving.iter().flat_map(|it| &it.artifacts).any(|other| other.overlaps(artifact));
+        !is_taken
+            && (names.contains(&artifact.name)
+                || (names.len() < MAX_DEPLOYMENTS && names.insert(artifact.name.clone())))
+    };
+
     let mut all = Vec::new();
-    for target in defined.iter().filter(|target| !leaving.iter().any(|other| other.overlaps(target))) {
-        if names.len() < MAX_DEPLOYMENTS || names.contains(target.name()) {
-            names.insert(target.name());
-            // A drained machine would otherwise stay out of its load balancer.
-            let undrain = target.undrain.clone().or_else(|| former(target)?.undrain.clone());
-            let earlier =
-                former(target).into_iter().flat_map(|it| it.systemd.drain.iter().chain(&it.systemd.former_drains));
-            let former_drains =
-                earlier.copied().filter(|drain| defined.iter().all(|it| it.systemd.drain != Some(*drain))).collect();
-            all.push(Target {
-                undrain,
-                systemd: Systemd { former_drains, ..target.systemd.clone() },
-                ..target.clone()
-            });
+    for service in defined {
+        let artifacts: Vec<_> = service.artifacts.iter().filter(&mut may_start).cloned().collect();
+        if !artifacts.is_empty() {
+            all.push(with_former_drains(service.with_artifacts(artifacts), known, defined));
         }
     }
-    all.extend(leaving);
-    group(all).into_iter().map(order).collect()
+    group(all.into_iter().chain(leaving).map(Arc::new))
 }
 
-fn group(targets: Vec<Target>) -> Vec<Vec<Target>> {
-    let mut groups: Vec<Vec<Target>> = Vec::new();
-    for target in targets {
-        let related = groups.extract_if(.., |group| group.iter().any(|other| other.shares_turn_with(&target)));
+/// Returns the service in which a deployment that is no longer defined comes to its end, unless it has ended.
+fn leave(former: &Deployment, known: &[Deployment], wanted: &[Deployment]) -> Option<Service> {
+    let is_new = |it: &Deployment| known.iter().find(|known| known.is_same(it)).is_none_or(|it| it.removal().is_some());
+    let is_successor = |it: &Deployment| {
+        it.name() == former.name() && it.removal().is_none() && (is_new(it) || former.removal() == Some(Removal::Moved))
+    };
+    let has_ended = former.removal() == Some(Removal::Ended);
+
+    if wanted.iter().any(|it| it.artifact.overlaps(&former.artifact)) {
+        return (!has_ended).then(|| Service { removal: Some(Removal::Replaced), ..former.alone() });
+    }
+
+    if wanted.iter().any(is_successor) {
+        // What becomes shared with a move is still in the release at the former path.
+        let sharing = wanted.iter().find(|it| it.name() == former.name() && !it.artifact.shared.is_empty());
+        let shared = sharing.unwrap_or(former).artifact.shared.clone();
+        let artifact = Arc::new(Artifact { shared, ..Artifact::clone(&former.artifact) });
+        return Some(Service { removal: Some(Removal::Moved), ..former.service.with_artifacts(vec![artifact]) });
+    }
+
+    if let Some(removed) = wanted.iter().find(|it| former.is_ended_by(&it.service)) {
+        let Service { name, stop, policy, removal, .. } = Service::clone(&removed.service);
+        return Some(Service { name, stop, policy, removal, ..former.alone() });
+    }
+    (!has_ended).then(|| Service { removal: Some(Removal::Omitted), ..former.alone() })
+}
+
+/// Keeps the way back from an earlier definition's drain. A drained machine would otherwise stay out of its load balancer.
+fn with_former_drains(service: Service, known: &[Deployment], defined: &[Arc<Service>]) -> Service {
+    let continued = known.iter().filter(|known| service.artifacts.iter().any(|it| it.is_same(&known.artifact)));
+    let formers: Vec<_> = continued.map(|it| &it.service).collect();
+
+    let undrain = service.undrain.clone().or_else(|| formers.iter().find_map(|it| it.undrain.clone()));
+    let ports = formers.iter().flat_map(|it| it.systemd.drain.iter().chain(&it.systemd.former_drains)).copied();
+    let former_drains = ports.filter(|drain| defined.iter().all(|it| it.systemd.drain != Some(*drain))).collect();
+    Service { undrain, systemd: Systemd { former_drains, ..service.systemd.clone() }, ..service }
+}
+
+fn group(services: impl Iterator<Item = Arc<Service>>) -> Vec<Group> {
+    let mut groups: Vec<Group> = Vec::new();
+    for service in services {
+        let related = groups.extract_if(.., |group| group.iter().any(|other| share_a_turn(other, &service)));
         let mut merged: Vec<_> = related.flatten().collect();
-        merged.push(target);
+        merged.push(service);
         groups.push(merged);
+    }
+
+    for group in &mut groups {
+        group.sort_by_key(|service| service.removal.is_some());
     }
     groups
 }
 
-/// Keeps the order of the definition, and puts the deployments that are ending last.
-fn order(mut targets: Vec<Target>) -> Vec<Arc<Target>> {
-    targets.sort_by_key(|target| target.removal.is_some());
-    targets.into_iter().map(Arc::new).collect()
+/// Returns whether a change of one can disturb the program behind the other.
+fn share_a_turn(one: &Arc<Service>, other: &Arc<Service>) -> bool {
+    let has_moved = |former: &Service, defined: &Service| {
+        (former.removal, defined.removal) == (Some(Removal::Moved), None)
+            && former.artifacts.iter().any(|former| defined.artifacts.iter().any(|it| it.name == former.name))
+    };
+    if one.is_same(other) || has_moved(one, other) || has_moved(other, one) {
+        return true;
+    }
+
+    // A service that waits must not keep the others from starting.
+    let can_run = one.lacks().is_none() && other.lacks().is_none();
+    let shares_reload = || one.reloads().any(|reload| other.reloads().any(|it| it == reload));
+    let shares_drain = one.drain.is_some() && one.drain == other.drain;
+    let shares_unit = one.systemd.units.iter().any(|unit| other.systemd.units.contains(unit));
+    can_run && (shares_drain || shares_unit || shares_reload())
+}
+
+/// Leaves out the artifacts of removed services that have nothing left to stop or delete. `deployed` has the known
+/// deployments that have releases.
+pub fn without_absent(
+    defined: Vec<Arc<Service>>,
+    deployed: &[Deployment],
+    has_releases: impl Fn(&Artifact) -> bool,
+) -> Vec<Arc<Service>> {
+    let present = |service: Arc<Service>| {
+        if service.removal.is_none() || deployed.iter().any(|former| former.is_ended_by(&service)) {
+            return Some(service);
+        }
+        let artifacts: Vec<_> = service.artifacts.iter().filter(|it| has_releases(it)).cloned().collect();
+        (!artifacts.is_empty()).then(|| Arc::new(service.with_artifacts(artifacts)))
+    };
+    defined.into_iter().filter_map(present).collect()
 }
 
 /// Explains why the machine cannot get from the `known` deployments to the `defined` ones without hiding a service's files.
-pub(super) fn obstacle(known: &[Arc<Target>], defined: &[Target]) -> Option<String> {
-    let is_undefined = |it: &&Arc<Target>| it.removal.is_none() && !defined.iter().any(|target| target.is_same(it));
-    let leaving: Vec<_> = known.iter().filter(is_undefined).collect();
-    let added: Vec<_> = defined.iter().filter(|it| !known.iter().any(|known| known.is_same(it))).collect();
+pub(super) fn obstacle(known: &[Deployment], defined: &[Arc<Service>]) -> Option<String> {
+    let defined: Vec<_> = defined.iter().flat_map(|service| &service.artifacts).collect();
+    let is_undefined =
+        |it: &&Deployment| it.removal().is_none() && !defined.iter().any(|new| new.is_same(&it.artifact));
+    let leaving: Vec<_> = known.iter().filter(is_undefined).map(|it| &it.artifact).collect();
+    let added: Vec<_> = defined.iter().filter(|it| !known.iter().any(|known| known.artifact.is_same(it))).collect();
+
     leaving.iter().find_map(|former| {
-        let name = former.name();
-        let path = &former.deployment.path;
-        let is_moving = !former.shared.is_empty() && added.iter().any(|target| target.name() == name);
-        let problem = match defined.iter().find(|target| target.overlaps(former)) {
-            Some(other) if other.deployment.path != *path => {
-                let other = other.deployment.path.display();
+        let Artifact { name, path, shared, .. } = &***former;
+        let is_moving = !shared.is_empty() && added.iter().any(|it| it.name == *name);
+        let problem = match defined.iter().find(|it| it.overlaps(former)) {
+            Some(other) if other.path != *path => {
+                let other = other.path.display();
                 format!("which overlaps {other}; choose another path, or first remove that deployment and its symlink")
             }
             Some(other) if is_moving => {
-                format!("which {} takes; move its shared data in an earlier change", other.name())
+                format!("which {} takes; move its shared data in an earlier change", other.name)
             }
-            None if is_moving && leaving.iter().filter(|other| other.name() == name).count() > 1 => {
+            None if is_moving && leaving.iter().filter(|other| other.name == *name).count() > 1 => {
                 "and another path that it leaves too; move one at a time, so that the shared data can follow".to_owned()
             }
             Some(_) | None => return None,

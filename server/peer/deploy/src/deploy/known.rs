@@ -12,133 +12,117 @@ use shared::gossip::runtime::millis;
 use tokio::sync::watch;
 use tracing::warn;
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::releases::has_releases;
+use crate::deploy::service::{Artifact, HealthCheck, Program, Service, UrlOptions};
 use crate::deploy::shared_paths::SharedPath;
-use crate::deploy::target::{HealthCheck, Service, Target, UrlOptions};
-use crate::deploy::{Deployment, Program};
+use crate::hook::Step;
 
 /// In the peer's data directory.
 const FILE: &str = "deployments.json";
 
 /// Leaves out those whose releases are gone. Blocking.
-pub(super) fn load(data_dir: &Path) -> Vec<Arc<Target>> {
+pub(super) fn load(data_dir: &Path) -> Vec<Deployment> {
     let path = data_dir.join(FILE);
     let Ok(json) = fs::read(&path) else { return Vec::new() };
     let stored: Vec<KnownDeployment> = serde_json::from_slice(&json).unwrap_or_else(|error| {
         warn!("[Deploy] {} is damaged ({error}); any changed path counts as a new deployment", path.display());
         Vec::new()
     });
-    stored.into_iter().filter(|it| has_releases(&it.path)).filter_map(restore).map(Arc::new).collect()
+    stored.into_iter().filter(|it| has_releases(&it.path)).filter_map(restore).collect()
 }
 
 /// Saves each change. A file that is out of date only makes the next run repeat a removal.
-pub(super) async fn keep(data_dir: PathBuf, mut known: watch::Receiver<Vec<Arc<Target>>>) {
+pub(super) async fn keep(data_dir: PathBuf, mut known: watch::Receiver<Vec<Deployment>>) {
     while known.changed().await.is_ok() {
-        let targets: Vec<_> = known.borrow_and_update().iter().map(|target| store(target)).collect();
+        let stored: Vec<_> = known.borrow_and_update().iter().map(store).collect();
         let path = data_dir.join(FILE);
-        let save = move || private_file::write(&path, &serde_json::to_vec_pretty(&targets)?);
+        let save = move || private_file::write(&path, &serde_json::to_vec_pretty(&stored)?);
         if let Ok(Err(error)) = spawn_blocking(save).await {
             warn!("[Deploy] failed to write {}: {error}", data_dir.join(FILE).display());
         }
     }
 }
 
-fn store(target: &Target) -> KnownDeployment {
-    let Target {
-        deployment,
-        shared,
-        has_hard_links,
-        keeps_times,
-        health,
-        ready,
-        drain,
-        undrain,
-        is_canary,
-        after,
-        source,
-        service,
-        removal,
-        lack,
-        systemd,
-    } = target.clone();
-    let Deployment { name, path, check, reload, timeout, attributes } = deployment;
-    let command = |program: Option<Program>| program.map(|Program { path, args }| (path, args));
-    let split = |check| match check {
-        Some(HealthCheck::Command(program)) => (Some(program), None, UrlOptions::default()),
-        Some(HealthCheck::Url(url, options)) => (None, Some(url), options),
-        None => (None, None, UrlOptions::default()),
+fn store(deployment: &Deployment) -> KnownDeployment {
+    let Deployment { service, artifact } = deployment;
+    let command = |program: Option<&Program>| program.cloned().map(|Program { path, args }| (path, args));
+    let of = |step| command(deployment.program(step));
+    let url = |step| match service.probe(step).cloned() {
+        Some(HealthCheck::Url(url, options)) => (Some(url), options),
+        Some(HealthCheck::Command(_)) | None => (None, UrlOptions::default()),
     };
-    let (health, health_url, health_options) = split(health);
-    let (ready, ready_url, ready_options) = split(ready);
+    let (health_url, health_options) = url(Step::Health);
+    let (ready_url, ready_options) = url(Step::Ready);
 
     KnownDeployment {
-        name: name.to_string(),
-        path,
-        check: command(check),
-        reload: command(reload),
-        health: command(health),
+        name: artifact.name.to_string(),
+        path: artifact.path.clone(),
+        check: of(Step::Check),
+        reload: of(Step::Reload),
+        health: of(Step::Health),
         health_url,
         health_options,
-        ready: command(ready),
+        ready: of(Step::Ready),
         ready_url,
         ready_options,
-        drain: command(drain),
-        undrain: command(undrain),
-        timeout_ms: millis(timeout),
-        attributes,
-        shared: shared.into_iter().map(|it| (it.path, it.is_directory)).collect(),
-        has_hard_links,
-        keeps_times,
-        is_canary,
-        after: after.iter().map(ToString::to_string).collect(),
-        source,
-        service: service.map(|it| KnownService {
-            name: it.name,
-            policy: it.policy,
-            reload: command(it.reload),
-            stop: command(it.stop),
+        drain: of(Step::Drain),
+        undrain: of(Step::Undrain),
+        timeout_ms: service.timeout.map(millis),
+        attributes: artifact.attributes,
+        shared: artifact.shared.iter().map(|it| (it.path.clone(), it.is_directory)).collect(),
+        has_hard_links: artifact.has_hard_links,
+        keeps_times: artifact.keeps_times,
+        is_canary: service.is_canary,
+        after: artifact.after.iter().map(ToString::to_string).collect(),
+        source: service.source.clone(),
+        service: Some(KnownService {
+            name: service.name.clone(),
+            policy: service.policy.clone(),
+            reload: command(service.reload.as_ref()),
+            stop: of(Step::Stop),
         }),
-        removal,
-        lack,
-        systemd,
+        removal: service.removal,
+        lack: service.lack.clone(),
+        systemd: service.systemd.clone(),
     }
 }
 
-fn restore(known: KnownDeployment) -> Option<Target> {
+fn restore(known: KnownDeployment) -> Option<Deployment> {
     let program = |command: Option<Command>| command.map(|(path, args)| Program { path, args });
-    let deployment = Deployment {
+    let check = |command, url: Option<String>, options| {
+        program(command).map(HealthCheck::Command).or(url.map(|url| HealthCheck::Url(url, options)))
+    };
+    let KnownService { name, policy, reload, stop } =
+        known.service.unwrap_or(KnownService { reload: known.reload.clone(), ..KnownService::default() });
+
+    let artifact = Arc::new(Artifact {
         name: known.name.parse().ok()?,
         path: known.path,
+        after: known.after.iter().filter_map(|name| name.parse().ok()).collect(),
         check: program(known.check),
-        reload: program(known.reload),
-        timeout: Duration::from_millis(known.timeout_ms),
-        attributes: known.attributes,
-    };
-    let service = |it: KnownService| Service {
-        name: it.name,
-        policy: it.policy,
-        reload: program(it.reload),
-        stop: program(it.stop),
-    };
-    Some(Target {
-        deployment,
+        reload: if known.reload == reload { None } else { program(known.reload) },
         shared: known.shared.into_iter().map(|(path, is_directory)| SharedPath { path, is_directory }).collect(),
-        health: program(known.health)
-            .map(HealthCheck::Command)
-            .or(known.health_url.map(|url| HealthCheck::Url(url, known.health_options))),
-        ready: program(known.ready)
-            .map(HealthCheck::Command)
-            .or(known.ready_url.map(|url| HealthCheck::Url(url, known.ready_options))),
-        drain: program(known.drain),
-        undrain: program(known.undrain),
         has_hard_links: known.has_hard_links,
         keeps_times: known.keeps_times,
-        is_canary: known.is_canary,
-        after: known.after.iter().filter_map(|name| name.parse().ok()).collect(),
+        attributes: known.attributes,
+    });
+    let service = Arc::new(Service {
+        name,
         source: known.source,
-        service: known.service.map(service),
+        artifacts: vec![Arc::clone(&artifact)],
+        reload: program(reload),
+        stop: program(stop),
+        health: check(known.health, known.health_url, known.health_options),
+        ready: check(known.ready, known.ready_url, known.ready_options),
+        drain: program(known.drain),
+        undrain: program(known.undrain),
+        timeout: known.timeout_ms.map(Duration::from_millis),
+        systemd: known.systemd,
+        policy,
+        is_canary: known.is_canary,
         removal: known.removal,
         lack: known.lack,
-        systemd: known.systemd,
-    })
+    });
+    Some(Deployment { service, artifact })
 }

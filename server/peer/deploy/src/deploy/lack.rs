@@ -29,8 +29,11 @@ impl Deployer {
         let began_ms = clock::now_ms();
         let mut changed = self.candidates.lock().subscribe(index);
         let began_pushes = self.candidates.lock().wanted(index).pushes;
-        let Some(target) = self.statuses.lock().slots.get(&index).map(|slot| Arc::clone(&slot.target)) else { return };
-        let is_new = self.blocking(move || Ok(!target.has_releases())).await == Ok(true);
+        let Some(artifact) = self.statuses.lock().slots.get(&index).map(|it| Arc::clone(&it.deployment.artifact))
+        else {
+            return;
+        };
+        let is_new = self.blocking(move || Ok(!artifact.has_releases())).await == Ok(true);
 
         let mut refused = None;
         loop {

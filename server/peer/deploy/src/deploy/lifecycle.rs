@@ -1,4 +1,4 @@
-//! Starts and ends the sequences of services as their definitions change, and orders deployments by `after`.
+//! Starts and ends the sequences of groups as their definitions change, and orders deployments by `after`.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -11,31 +11,31 @@ use tracing::{info, warn};
 
 use crate::deploy::candidates::Candidates;
 use crate::deploy::definitions::Definitions;
-use crate::deploy::grouping::services;
+use crate::deploy::deployment::{Deployment, deployments};
+use crate::deploy::grouping::{Group, groups};
 use crate::deploy::ordering::View;
 use crate::deploy::releases::shared_path;
-use crate::deploy::sequence::host::Fit;
-use crate::deploy::sequence::host::Wanted;
-use crate::deploy::status::Statuses;
-use crate::deploy::target::{Removal, Source, Target};
+use crate::deploy::sequence::host::{Fit, Wanted};
+use crate::deploy::service::{Removal, Service};
+use crate::deploy::status::{Slot, Statuses};
 use crate::deploy::{Deployer, worker};
 
 impl Deployer {
     /// The peer has yet to load its catalogue, and so will report every entry of these names. `known` has the
     /// deployments of its previous run.
-    pub(super) fn start_first(self: &Arc<Self>, Definitions { targets, problems }: Definitions, known: &[Arc<Target>]) {
+    pub(super) fn start_first(self: &Arc<Self>, Definitions { services, problems }: Definitions, known: &[Deployment]) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
-        statuses.ended = known.iter().filter(|it| it.removal == Some(Removal::Ended)).cloned().collect();
+        statuses.ended = known.iter().filter(|it| it.removal() == Some(Removal::Ended)).cloned().collect();
         // A fleet configuration reports its problems itself.
-        if targets.iter().all(|target| target.source != Source::ConfigFrom) {
+        if !services.iter().any(|service| service.is_configuration()) {
             statuses.config_problem =
                 problems.first().inspect(|it| warn!("[Deploy] no deployment has changed: {it}")).cloned();
         }
-        for service in services(known, &targets) {
-            self.start_service(service, &mut candidates, &mut statuses);
+        for group in groups(known, &services) {
+            self.start_group(&group, &mut candidates, &mut statuses);
         }
-        statuses.defined = targets;
+        statuses.defined = services;
         statuses.invalid_tables = problems;
         let names = candidates.deployed_names();
         candidates.list(&names, &[]);
@@ -43,33 +43,37 @@ impl Deployer {
     }
 
     /// Replaces all definitions. A service adopts its new one once its current change has ended.
-    pub(super) fn define(self: &Arc<Self>, Definitions { targets, problems }: Definitions) {
+    pub(super) fn define(self: &Arc<Self>, Definitions { services, problems }: Definitions) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
-        statuses.defined = targets;
+        statuses.defined = services;
         statuses.invalid_tables = problems;
         let before = candidates.deployed_names();
         self.follow_definitions(&before, &mut candidates, &mut statuses);
     }
 
     /// Notes that the sequence of these slots has returned, and forgets the deployments that have `ended`.
-    pub(super) fn end(self: &Arc<Self>, indices: &[usize], ended: &[Arc<Target>]) {
+    pub(super) fn end(self: &Arc<Self>, indices: &[usize], ended: &[Deployment]) {
         let mut candidates = self.candidates.lock();
         let mut statuses = self.statuses.lock();
         let before = candidates.deployed_names();
         statuses.sequences.retain(|sequence| sequence != indices);
-        let mut omitted = Vec::new();
-        for (index, slot) in statuses.slots.extract_if(.., |_, slot| ended.contains(&slot.target)) {
+        let slots: Vec<_> = statuses.slots.extract_if(.., |_, slot| ended.contains(&slot.deployment)).collect();
+        for (index, Slot { deployment, .. }) in slots {
             candidates.remove(index);
-            log_end(&slot.target);
-            omitted.extend(Some(slot.target).filter(|target| target.removal == Some(Removal::Omitted)));
+            log_end(&deployment);
+            if deployment.removal() == Some(Removal::Omitted) {
+                statuses.ended.retain(|other| other.name() != deployment.name());
+                statuses.ended.insert(0, deployment.ended());
+                statuses.ended.truncate(MAX_DEPLOYMENTS);
+            }
         }
-        for target in omitted {
-            statuses.ended.retain(|other| other.name() != target.name());
-            statuses.ended.insert(0, Arc::new(Target { removal: Some(Removal::Ended), ..Target::clone(&target) }));
-            statuses.ended.truncate(MAX_DEPLOYMENTS);
-        }
-        statuses.defined.retain(|it| it.removal.is_none() || !ended.iter().any(|ended| ended.is_same(it)));
+
+        let is_stopped = |service: &Service| {
+            service.removal.is_some()
+                && service.artifacts.iter().any(|it| ended.iter().any(|ended| ended.artifact.is_same(it)))
+        };
+        statuses.defined.retain(|service| !is_stopped(service));
         self.follow_definitions(&before, &mut candidates, &mut statuses);
     }
 
@@ -81,34 +85,26 @@ impl Deployer {
         statuses: &mut Statuses,
     ) {
         let known = statuses.known();
-        let planned = services(&known, &statuses.defined);
+        let planned = groups(&known, &statuses.defined);
         let mut running = Vec::new();
         for sequence in statuses.sequences.clone() {
-            let targets: Vec<_> =
-                sequence.iter().filter_map(|it| Some(Arc::clone(&statuses.slots.get(it)?.target))).collect();
-            for index in sequence.into_iter().filter(|_| !planned.contains(&targets)) {
-                statuses.slots.entry(index).and_modify(|slot| slot.is_outdated = true);
-                candidates.wake(index);
-            }
-            running.extend(targets);
-        }
-        for service in
-            planned.into_iter().filter(|it| !it.iter().any(|target| running.iter().any(|it| it.is_same(target))))
-        {
-            for target in service.iter().filter(|target| target.removal.is_none() && !known.contains(target)) {
-                let Target { deployment, source, .. } = &**target;
-                if known.iter().any(|known| known.is_same(target) && known.removal.is_none()) {
-                    info!("[Deploy] changed the deployment of {} ({source})", deployment.name);
-                } else {
-                    info!(
-                        "[Deploy] added a deployment of {} at {} ({source})",
-                        deployment.name,
-                        deployment.path.display()
-                    );
+            let own: Vec<_> =
+                sequence.iter().filter_map(|it| Some(statuses.slots.get(it)?.deployment.clone())).collect();
+            if !planned.iter().any(|group| deployments(group).eq(own.iter().cloned())) {
+                for index in sequence {
+                    statuses.slots.entry(index).and_modify(|slot| slot.is_outdated = true);
+                    candidates.wake(index);
                 }
             }
-            self.start_service(service, candidates, statuses);
+            running.extend(own);
         }
+
+        let is_running = |deployment: Deployment| running.iter().any(|it| it.is_same(&deployment));
+        for group in planned.iter().filter(|group| !deployments(group).any(is_running)) {
+            deployments(group).filter(|it| it.removal().is_none()).for_each(|it| log_start(&it, &known));
+            self.start_group(group, candidates, statuses);
+        }
+
         let names = candidates.deployed_names();
         if *names != *before {
             self.results.set_selection(self.options.selection(names));
@@ -116,28 +112,23 @@ impl Deployer {
         self.publish_slots(candidates, statuses);
     }
 
-    fn start_service(
-        self: &Arc<Self>,
-        service: Vec<Arc<Target>>,
-        candidates: &mut Candidates,
-        statuses: &mut Statuses,
-    ) {
-        let Some(group) = service.iter().map(|target| target.name().key()).min() else { return };
+    fn start_group(self: &Arc<Self>, services: &Group, candidates: &mut Candidates, statuses: &mut Statuses) {
+        let Some(group) = deployments(services).map(|it| it.name().key()).min() else { return };
         let mut members = Vec::new();
-        for target in service {
-            let known = statuses.slots.iter().find(|(_, slot)| slot.target.is_same(&target));
-            let was_expected = known.is_some_and(|(_, slot)| slot.target.removal.is_none());
+        for deployment in deployments(services) {
+            let known = statuses.slots.iter().find(|(_, slot)| slot.deployment.is_same(&deployment));
+            let was_expected = known.is_some_and(|(_, slot)| slot.deployment.removal().is_none());
             let index = known.map(|(index, _)| *index);
-            let index = index.unwrap_or_else(|| statuses.add(Arc::clone(&target)));
-            if target.removal.is_some() {
-                self.publish_result(candidates.add_ending(index, target.name()));
-            } else if !was_expected && let Some(update) = candidates.add(index, target.name()) {
+            let index = index.unwrap_or_else(|| statuses.add(deployment.clone()));
+            if deployment.removal().is_some() {
+                self.publish_result(candidates.add_ending(index, deployment.name()));
+            } else if !was_expected && let Some(update) = candidates.add(index, deployment.name()) {
                 // A name is done only when its further deployment is too.
                 self.results.publish_retry(&update, true);
             }
             let Some(slot) = statuses.slots.get_mut(&index) else { continue };
-            slot.is_changed |= slot.target != target;
-            slot.target = Arc::clone(&target);
+            slot.is_changed |= slot.deployment != deployment;
+            slot.deployment = deployment.clone();
             slot.group = group;
             slot.warnings.clear();
             slot.refusal = None;
@@ -146,8 +137,8 @@ impl Deployer {
                 report.fit = Fit::Unknown;
                 report.outcome = None;
             }
-            let lack = target.lacks().map(|reason| format!("{reason}; the deployment waits for that"));
-            members.push((index, target, slot.report.clone()));
+            let lack = deployment.service.lacks().map(|reason| format!("{reason}; the deployment waits for that"));
+            members.push((index, deployment, slot.report.clone()));
             statuses.set_problem(index, ConditionCode::SharedPath, None);
             statuses.set_problem(index, ConditionCode::ConfigInvalid, lack);
         }
@@ -156,9 +147,14 @@ impl Deployer {
     }
 
     fn publish_slots(&self, candidates: &mut Candidates, statuses: &mut Statuses) {
-        self.results.set_directories(statuses.slots.values().map(|slot| slot.target.releases_path()).collect());
+        self.results
+            .set_directories(statuses.slots.values().map(|slot| slot.deployment.artifact.releases_path()).collect());
         let Statuses { slots, ended, .. } = statuses;
-        ended.retain(|it| !slots.values().any(|slot| slot.target.name() == it.name() || slot.target.overlaps(it)));
+        ended.retain(|it| {
+            !slots
+                .values()
+                .any(|slot| slot.deployment.name() == it.name() || slot.deployment.artifact.overlaps(&it.artifact))
+        });
         self.known.send_if_modified(|former| std::mem::replace(former, statuses.known()) != *former);
         statuses.review_services();
         self.review(candidates, statuses);
@@ -196,7 +192,7 @@ impl Deployer {
         views: &[View<'_, impl Deref<Target = Wanted>>],
     ) -> bool {
         let is_missing = self.has_caught_up.load(Ordering::Relaxed) && candidates.missing_names().any(|it| it == *name);
-        views.iter().filter(|view| view.target.name() == name).any(|view| {
+        views.iter().filter(|view| view.deployment.name() == name).any(|view| {
             (is_missing && !view.is_serving())
                 || matches!(view.result(), Some(Err(_)))
                 || view.wanted.awaited.iter().any(|next| self.has_failed(next, candidates, views))
@@ -204,15 +200,29 @@ impl Deployer {
     }
 }
 
-fn log_end(target: &Target) {
-    let path = &target.deployment.path;
-    let releases = target.releases_path();
-    let shared =
-        (!target.shared.is_empty()).then(|| format!("; its shared data stays in {}", shared_path(path).display()));
-    let remains = match target.removal {
+fn log_start(deployment: &Deployment, known: &[Deployment]) {
+    let Deployment { service, artifact } = deployment;
+    match known.iter().find(|it| it.is_same(deployment) && it.removal().is_none()) {
+        Some(former) if former == deployment => {}
+        Some(_) => info!("[Deploy] changed the deployment of {} ({})", artifact.name, service.source),
+        None => info!(
+            "[Deploy] added a deployment of {} at {} ({})",
+            artifact.name,
+            artifact.path.display(),
+            service.source
+        ),
+    }
+}
+
+fn log_end(deployment: &Deployment) {
+    let path = &deployment.artifact.path;
+    let releases = deployment.artifact.releases_path();
+    let shared = (!deployment.artifact.shared.is_empty())
+        .then(|| format!("; its shared data stays in {}", shared_path(path).display()));
+    let remains = match deployment.removal() {
         Some(Removal::Stopped) => ", stopped its service and deleted its releases".to_owned(),
         _ => format!("; its symlink stays at {} and its releases in {}", path.display(), releases.display()),
     };
-    let shared = if target.removal == Some(Removal::Moved) { None } else { shared };
-    info!("[Deploy] removed the deployment of {}{remains}{}", target.name(), shared.unwrap_or_default());
+    let shared = if deployment.removal() == Some(Removal::Moved) { None } else { shared };
+    info!("[Deploy] removed the deployment of {}{remains}{}", deployment.name(), shared.unwrap_or_default());
 }

@@ -6,13 +6,14 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Health;
 use grapevine_control::wire::trial::Progress;
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::sequence::host::{Fit, Outcome, Report, Wanted};
-use crate::deploy::target::{Removal, Source, Target};
+use crate::deploy::service::{Removal, Source};
 
 /// One deployment of the machine.
 #[derive(Debug)]
 pub struct View<'a, W> {
-    pub target: &'a Target,
+    pub deployment: &'a Deployment,
     /// `None` until its state has been read.
     pub report: Option<&'a Report>,
     /// Its [`Wanted`], which may be computed at its first use.
@@ -47,8 +48,8 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
     /// Returns for each deployment the names that must be live before it changes to other content.
     pub fn awaited(all: &[Self]) -> Vec<Vec<QualifiedName>> {
         let lagging = all.iter().find(|it| it.is_lagging_configuration());
-        let awaited = |view: &Self| match (&view.target.source, lagging) {
-            (Source::Fleet(_), Some(configuration)) => vec![configuration.target.name().clone()],
+        let awaited = |view: &Self| match (&view.deployment.service.source, lagging) {
+            (Source::Fleet(_), Some(configuration)) => vec![configuration.deployment.name().clone()],
             _ => view.awaited_after(all),
         };
         all.iter().map(awaited).collect()
@@ -64,15 +65,16 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
             if has_started && !is_hopeless { other.has_latest_push() } else { other.is_linked() }
         };
         let is_live = |name: &QualifiedName| {
-            let mut named = all.iter().filter(|it| it.target.name() == name && it.target.removal.is_none()).peekable();
+            let mut named =
+                all.iter().filter(|it| it.deployment.name() == name && it.deployment.removal().is_none()).peekable();
             named.peek().is_some() && named.all(is_ready)
         };
-        self.target.after.iter().filter(|name| !is_live(name)).cloned().collect()
+        self.deployment.artifact.after.iter().filter(|name| !is_live(name)).cloned().collect()
     }
 
     /// Returns whether this is the fleet configuration, and has yet to apply the definitions of its latest version.
     fn is_lagging_configuration(&self) -> bool {
-        let is_configuration = self.target.source == Source::ConfigFrom && self.target.removal.is_none();
+        let is_configuration = self.deployment.service.is_configuration() && self.deployment.removal().is_none();
         is_configuration && self.wanted.latest.is_some() && self.result().is_none() && !self.links_latest()
     }
 
@@ -109,8 +111,8 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
         let Some(report) = self.report.filter(|it| it.fit != Fit::Unknown && !self.wanted.is_outdated) else {
             return Adoption::Applying;
         };
-        let name = self.target.name();
-        match self.target.removal {
+        let name = self.deployment.name();
+        match self.deployment.removal() {
             _ if report.hold.is_held || report.is_in_maintenance => Adoption::Applied,
             None => {
                 self.progress(report, inherited).unwrap_or_else(|problem| Adoption::Failed(format!("{name} {problem}")))
@@ -152,7 +154,7 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
                 Err(format!("fails in place of another deployment: {reason}"))
             }
             Some(Err(reason))
-                if is_new && report.fit == Fit::Absent && report.has_started && !self.wanted.is_stalled =>
+                if is_new && report.fit == Fit::Absent && report.has_program_run && !self.wanted.is_stalled =>
             {
                 Err(format!("fails in the running service: {reason}"))
             }

@@ -23,8 +23,8 @@ use crate::deploy::releases::{
     linked_path, linked_release, load_inventory, placed_root, releases_in, scratch_path, spare_path,
 };
 use crate::deploy::seeds::unseed;
+use crate::deploy::service::Artifact;
 use crate::deploy::shared_review::omitted_path;
-use crate::deploy::target::Target;
 
 /// Number of paths that the log lists for one release.
 const MAX_LISTED: usize = 100;
@@ -68,13 +68,13 @@ impl Releases {
 }
 
 /// Moves what the machine has added to `release` to its displaced files. Returns whether nothing of that remains.
-pub(super) fn set_aside_additions(release: &Path, listing: &Listing, target: &Target) -> bool {
+pub(super) fn set_aside_additions(release: &Path, listing: &Listing, artifact: &Artifact) -> bool {
     let destination = free_name(&displaced_path(release).join("added"));
     // A process that still runs there must keep its files.
     let is_vacant = !Releases::vacant(vec![release.to_owned()]).is_empty();
     let mut paths = Vec::new();
     let mut total = 0;
-    let result = set_aside(listing, release, &target.shared, is_vacant.then_some(destination.as_path()), |path| {
+    let result = set_aside(listing, release, &artifact.shared, is_vacant.then_some(destination.as_path()), |path| {
         total += 1;
         if paths.len() < MAX_LISTED {
             paths.push(path.display().to_string());

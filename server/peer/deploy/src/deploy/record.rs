@@ -8,17 +8,18 @@ use grapevine_tree::unpack::inventory::Drift;
 use shared::format::{counted, printable, truncated};
 use shared::wire::status::{MAX_ITEMS, MAX_TEXT_BYTES, NameKey};
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::sequence::host::Report;
-use crate::deploy::target::{Source, Target};
+use crate::deploy::service::Service;
 
 impl Report {
     /// `omitted` has the names that the fleet configuration has taken off the machine.
-    pub fn record(&self, target: &Target, group: NameKey, omitted: &[String]) -> DeploymentReport {
+    pub fn record(&self, deployment: &Deployment, group: NameKey, omitted: &[String]) -> DeploymentReport {
         let Self { runs, activity, health, drift, claim, hold, policy, awaited, missing, .. } = self;
-        let Target { deployment, source, .. } = target;
+        let Deployment { service, artifact } = deployment;
         let awaited = if missing.is_empty() { awaited.as_slice() } else { missing };
         let awaited = awaited.iter().map(ToString::to_string).reduce(|earlier, name| format!("{earlier}, {name}"));
-        let path = deployment.path.to_string_lossy();
+        let path = artifact.path.to_string_lossy();
         DeploymentReport {
             activity: *activity,
             drift: drift.as_ref().map(|drift| truncated(&describe(drift), MAX_TEXT_BYTES).to_owned()),
@@ -26,27 +27,25 @@ impl Report {
             hold: *hold,
             policy: policy.clone(),
             awaited: awaited.map(|names| truncated(&names, MAX_TEXT_BYTES).to_owned()),
-            definitions: vec![Definition::new(&deployment.name.to_string(), &path, &source.to_string())],
-            memberships: vec![self.membership(target, group, omitted)],
-            ..DeploymentReport::new(deployment.name.key(), runs.clone(), health.clone())
+            definitions: vec![Definition::new(&artifact.name.to_string(), &path, &service.source.to_string())],
+            memberships: vec![self.membership(deployment, group, omitted)],
+            ..DeploymentReport::new(artifact.name.key(), runs.clone(), health.clone())
         }
     }
 
-    fn membership(&self, target: &Target, group: NameKey, omitted: &[String]) -> Membership {
-        let Target { service, after, source, removal, .. } = target;
-        let is_incomplete = !self.missing.is_empty() || (service.is_some() && !self.has_started && self.runs.is_none());
-        let policy = service.as_ref().and_then(|service| service.policy.as_ref());
+    fn membership(&self, deployment: &Deployment, group: NameKey, omitted: &[String]) -> Membership {
+        let Service { name, policy, removal, .. } = &*deployment.service;
         Membership {
             group,
-            service: service.as_ref().map(|service| service.name.clone()),
-            policy: if self.is_one_run { None } else { policy.and_then(|policy| serde_json::to_string(policy).ok()) },
+            service: name.clone(),
+            policy: policy.as_ref().filter(|_| !self.is_one_run).and_then(|policy| serde_json::to_string(policy).ok()),
             presence: match removal {
                 Some(_) if !self.is_bystander => Presence::Leaving,
-                Some(_) | None if is_incomplete => Presence::Incomplete,
+                Some(_) | None if !self.is_complete => Presence::Incomplete,
                 Some(_) | None => Presence::Serving,
             },
-            after: after.iter().map(QualifiedName::key).take(MAX_ITEMS).collect(),
-            omitted: if *source == Source::ConfigFrom { omitted.to_vec() } else { Vec::new() },
+            after: deployment.artifact.after.iter().map(QualifiedName::key).take(MAX_ITEMS).collect(),
+            omitted: if deployment.service.is_configuration() { omitted.to_vec() } else { Vec::new() },
             is_drained: self.is_drained,
         }
     }

@@ -23,7 +23,7 @@ use crate::deploy::releases::{
     linked_release, load_index, load_inventory, load_kept, releases_in, scratch_path,
 };
 use crate::deploy::sequence::host::Goal;
-use crate::deploy::target::Target;
+use crate::deploy::service::Artifact;
 
 /// For each path: the content of the release that has changed the file, and the file's inode until it is replaced.
 type Record = BTreeMap<Vec<u8>, (ContentHash, Option<u64>)>;
@@ -87,7 +87,7 @@ impl Releases {
     pub(super) fn repair(
         &self,
         sources: &[Goal],
-        target: &Target,
+        artifact: &Artifact,
         sharer: Sharer,
         has_new_data: &mut bool,
     ) -> Result<(), DeployError> {
@@ -111,7 +111,7 @@ impl Releases {
                 continue;
             }
             let mut repaired = Repaired::new();
-            result = self.replace_files(&dir, &damage, goal, target, sharer, &mut repaired);
+            result = self.replace_files(&dir, &damage, goal, artifact, sharer, &mut repaired);
             *has_new_data |= repaired.values().any(|(harm, _)| *harm == Harm::Data);
             for (path, (harm, _)) in repaired {
                 if let Some((culprit, _)) = record.remove(&path)
@@ -133,7 +133,7 @@ impl Releases {
         release: &Path,
         damage: &Damage,
         goal: &Goal,
-        target: &Target,
+        artifact: &Artifact,
         sharer: Sharer,
         repaired: &mut Repaired,
     ) -> Result<(), DeployError> {
@@ -149,7 +149,7 @@ impl Releases {
             fs::hard_link(location(release, path), saved)
         };
         let result = goal.read(|blob| {
-            let mut content = self.content(blob, goal, target)?;
+            let mut content = self.content(blob, goal, artifact)?;
             // A header may share its chunk with a damaged file.
             let mut kept = releases_in(self.path()).filter_map(|release| load_kept(&release));
             if let Some(same) = kept.find(|kept| kept.index.manifest.content() == goal.content) {

@@ -14,9 +14,9 @@ use tracing::info;
 
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::Releases;
+use crate::deploy::service::Artifact;
 use crate::deploy::shared_paths::{Linker, SharedPath, sidecar};
 use crate::deploy::shared_review::note_omitted;
-use crate::deploy::target::Target;
 
 /// Extension of the file beside a release that lists its entries of the shared directory, each with its fingerprint.
 const SEEDED: &str = "seeded";
@@ -25,8 +25,8 @@ const WITHDRAWN: &str = "withdrawn";
 
 impl Releases {
     /// Moves what the service has put at the shared paths of `release`, which has been linked, to the shared directory.
-    pub(super) fn secure(&self, release: &Release, target: &Target) -> Result<(), DeployError> {
-        self.for_each_shared(release, target, true, |linker, shared| {
+    pub(super) fn secure(&self, release: &Release, artifact: &Artifact) -> Result<(), DeployError> {
+        self.for_each_shared(release, artifact, true, |linker, shared| {
             linker.accept_replacement(shared)?;
             linker.link(shared).map(drop)
         })
@@ -34,10 +34,10 @@ impl Releases {
 
     /// Links the shared paths of a new release. Without `may_seed`, skips those where the live release would see its
     /// published files.
-    pub(super) fn share(&self, release: &Release, target: &Target, may_seed: bool) -> Result<(), DeployError> {
+    pub(super) fn share(&self, release: &Release, artifact: &Artifact, may_seed: bool) -> Result<(), DeployError> {
         let record = self.dir(release).with_extension(SEEDED);
         let mut seeds = read(&record);
-        self.for_each_shared(release, target, false, |linker, shared| {
+        self.for_each_shared(release, artifact, false, |linker, shared| {
             note_omitted(linker, shared, &self.shared_dir());
             if (may_seed || !linker.would_seed(shared))
                 && let Some(seed) = linker.link(shared)?
@@ -53,13 +53,13 @@ impl Releases {
     fn for_each_shared(
         &self,
         release: &Release,
-        target: &Target,
+        artifact: &Artifact,
         is_live: bool,
         mut link: impl FnMut(&Linker<'_>, &SharedPath) -> io::Result<()>,
     ) -> Result<(), DeployError> {
         let dir = self.dir(release);
-        let linker = self.linker(&dir, target, is_live);
-        for shared in target.shared.iter().filter(|_| release.is_directory) {
+        let linker = self.linker(&dir, artifact, is_live);
+        for shared in artifact.shared.iter().filter(|_| release.is_directory) {
             link(&linker, shared).map_err(TreeError::io("share", &self.link().join(shared)))?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Combines the reports of a machine's services into the one that servers receive. Does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use grapevine_control::wire::slot::{ServiceReport, SlotReport};
@@ -30,8 +30,8 @@ impl ServiceReports {
         let present: Vec<_> = deployments.keys().copied().collect();
         let mut unread = Vec::new();
         for (indices, report) in &self.reports {
-            unread
-                .extend(indices.iter().filter_map(|index| deployments.remove(index)).filter(|name| !report.has(*name)));
+            let read: BTreeSet<_> = report.names.iter().map(|it| it.name).collect();
+            unread.extend(indices.iter().filter_map(|index| deployments.remove(index)).filter(|it| !read.contains(it)));
         }
         if !deployments.keys().copied().any(is_starting) {
             self.reports.retain(|indices, _| indices.iter().any(|index| present.binary_search(index).is_ok()));

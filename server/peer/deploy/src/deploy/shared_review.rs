@@ -8,8 +8,8 @@ use shared::wire::deployment::Release;
 use tracing::warn;
 
 use crate::deploy::releases::{Releases, linked_release};
+use crate::deploy::service::Artifact;
 use crate::deploy::shared_paths::{Linker, SharedPath};
-use crate::deploy::target::Target;
 
 /// Number of omitted files, and of directories, that are reported for each shared path.
 const MAX_OMITTED: usize = 100;
@@ -73,9 +73,9 @@ fn is_missing(path: &Path) -> bool {
 }
 
 impl Releases {
-    pub(super) fn linker<'a>(&self, release: &'a Path, target: &Target, is_live: bool) -> Linker<'a> {
+    pub(super) fn linker<'a>(&self, release: &'a Path, artifact: &Artifact, is_live: bool) -> Linker<'a> {
         let store = self.shared_dir().file_name().unwrap_or_default().to_owned();
-        Linker { release, store, attributes: target.deployment.attributes, is_live }
+        Linker { release, store, attributes: artifact.attributes, is_live }
     }
 
     fn linked_dir(&self) -> Option<PathBuf> {
@@ -83,9 +83,9 @@ impl Releases {
     }
 
     /// Describes the first problem with the shared paths of the linked release.
-    pub(super) fn shared_problem(&self, target: &Target) -> Option<String> {
+    pub(super) fn shared_problem(&self, artifact: &Artifact) -> Option<String> {
         let store = self.shared_dir();
-        let mut unused = target.shared.iter().filter(|shared| is_unused(&store.join(shared)));
+        let mut unused = artifact.shared.iter().filter(|shared| is_unused(&store.join(shared)));
         if let Some(mistake) = unused.find_map(SharedPath::mistake) {
             return Some(mistake);
         }
@@ -94,7 +94,7 @@ impl Releases {
             let link = release.join(shared);
             link.is_symlink() && link.canonicalize().is_ok_and(|found| found.starts_with(&release))
         };
-        if let Some(shared) = target.shared.iter().find(stays_inside) {
+        if let Some(shared) = artifact.shared.iter().find(stays_inside) {
             let path = shared.as_ref().display();
             return Some(format!("{path} is a symlink into the release, whose data is not kept; share its target"));
         }
@@ -103,13 +103,13 @@ impl Releases {
     }
 
     /// Logs the shared data that the linked release reaches and `next` will not.
-    pub(super) fn warn_about_unshared(&self, next: &Release, target: &Target) {
+    pub(super) fn warn_about_unshared(&self, next: &Release, artifact: &Artifact) {
         let Some(release) = self.linked_dir().filter(|dir| *dir != self.dir(next)) else { return };
-        let links = self.linker(&release, target, true).links(Path::new(""));
-        for path in links.iter().filter(|path| !target.shared.iter().any(|shared| path.starts_with(shared))) {
+        let links = self.linker(&release, artifact, true).links(Path::new(""));
+        for path in links.iter().filter(|path| !artifact.shared.iter().any(|shared| path.starts_with(shared))) {
             warn!(
                 "[Deploy] {} no longer shares all of {}; the data stays in {}",
-                target.deployment.name,
+                artifact.name,
                 path.display(),
                 self.shared_dir().join(path).display()
             );

@@ -27,7 +27,7 @@ use crate::deploy::releases::{
 use crate::deploy::room::{Room, Space};
 use crate::deploy::seeds::unseed;
 use crate::deploy::sequence::host::Goal;
-use crate::deploy::target::Target;
+use crate::deploy::service::Artifact;
 
 /// A release with fewer entries takes only milliseconds to link.
 const MIN_LINKED_ENTRIES: usize = 1000;
@@ -68,7 +68,7 @@ impl Releases {
     pub(super) fn tidy(
         &self,
         goal: Option<Goal>,
-        target: &Target,
+        artifact: &Artifact,
         room: &Room,
     ) -> Result<Option<Filling>, DeployError> {
         let Ok(lock) = Arc::clone(&self.spare_lock).try_lock_owned() else { return Ok(None) };
@@ -93,8 +93,8 @@ impl Releases {
                 }
         };
         let has_content = |goal: &Goal| live.as_ref().is_some_and(|live| live.index.manifest.content() == goal.content);
-        let goal =
-            goal.filter(|goal| !target.has_hard_links && has_content(goal) && live.as_ref().is_some_and(is_worthwhile));
+        let goal = goal
+            .filter(|goal| !artifact.has_hard_links && has_content(goal) && live.as_ref().is_some_and(is_worthwhile));
         unused.sort_by_cached_key(|release| unpacked_at(release));
         let donor = goal.as_ref().and_then(|_| unused.pop());
         // The rest of the deletion touches nothing that the sequence does.
@@ -104,7 +104,7 @@ impl Releases {
         }
         match (live, goal) {
             (Some(live), Some(goal)) => Ok(Some(Filling { _lock: lock, live, goal, donor })),
-            (Some(live), None) if target.has_hard_links => self.link_spare(&live, room).map(|()| None),
+            (Some(live), None) if artifact.has_hard_links => self.link_spare(&live, room).map(|()| None),
             _ => Ok(None),
         }
     }
@@ -120,13 +120,13 @@ impl Releases {
     }
 
     /// Stops copying once `is_stopping`, or when something else needs the spare.
-    pub(super) fn fill_spare(&self, filling: &Filling, target: &Target, is_stopping: impl Fn() -> bool) {
+    pub(super) fn fill_spare(&self, filling: &Filling, artifact: &Artifact, is_stopping: impl Fn() -> bool) {
         let Filling { live, goal, donor, .. } = filling;
         let scratch = scratch_path(&live.dir);
         let is_urgent = || is_stopping() || self.spare_waiters.load(Ordering::Acquire) > 0;
         let fill = || {
-            let content = self.content(goal.open()?, goal, target)?;
-            let index = donor.as_deref().and_then(|donor| load_index(donor, goal.is_private(target)));
+            let content = self.content(goal.open()?, goal, artifact)?;
+            let index = donor.as_deref().and_then(|donor| load_index(donor, goal.is_private(artifact)));
             let unpacked = donor.as_deref().and_then(unpacked_at);
             let plan = Plan::with_index(content, donor.as_deref(), index)?;
             create_private(&scratch)?;
@@ -137,7 +137,7 @@ impl Releases {
             )
         };
         if let Err(error) = fill() {
-            debug!("[Deploy] the next release of {} will be copied in full: {}", target.name(), explain(&error));
+            debug!("[Deploy] the next release of {} will be copied in full: {}", artifact.name, explain(&error));
             drop(remove_tree(&scratch));
         }
         if let Some(donor) = donor {

@@ -17,11 +17,12 @@ use shared::wire::status::{MAX_DEPLOYMENTS, NameKey};
 use tracing::{info, warn};
 
 use crate::deploy::candidates::Candidates;
+use crate::deploy::deployment::Deployment;
 use crate::deploy::ordering::View;
 use crate::deploy::record::{describe, least_advanced};
 use crate::deploy::sequence::host::{Outcome, Report, Wanted};
+use crate::deploy::service::Service;
 use crate::deploy::service_reports::ServiceReports;
-use crate::deploy::target::{Source, Target};
 use crate::results::Summary;
 
 /// Number of deployments that a condition names.
@@ -30,11 +31,11 @@ const MAX_NAMED: usize = 3;
 #[derive(Debug, Default)]
 pub(super) struct Statuses {
     /// All definitions, including those that wait for a removed deployment to end.
-    pub(super) defined: Vec<Target>,
+    pub(super) defined: Vec<Arc<Service>>,
     /// The deployments that have not ended. An index is never reused.
     pub(super) slots: BTreeMap<usize, Slot>,
     /// The latest deployment of each name that was omitted, and has ended.
-    pub(super) ended: Vec<Arc<Target>>,
+    pub(super) ended: Vec<Deployment>,
     /// The slots of each running sequence.
     pub(super) sequences: Vec<Vec<usize>>,
     /// The names that the latest reload of the fleet configuration has taken off the machine.
@@ -50,7 +51,7 @@ pub(super) struct Statuses {
 
 #[derive(Debug)]
 pub(super) struct Slot {
-    pub(super) target: Arc<Target>,
+    pub(super) deployment: Deployment,
     /// In Unix milliseconds.
     added_ms: u64,
     /// Identifies its sequence to servers.
@@ -90,7 +91,7 @@ pub(super) enum Warning {
 
 impl Slot {
     fn record(&self, omitted: &[String]) -> Option<DeploymentReport> {
-        let record = self.report.as_ref().or(self.unstarted.as_ref())?.record(&self.target, self.group, omitted);
+        let record = self.report.as_ref().or(self.unstarted.as_ref())?.record(&self.deployment, self.group, omitted);
         Some(DeploymentReport { warnings: self.warnings.values().cloned().collect(), ..record })
     }
 
@@ -101,11 +102,11 @@ impl Slot {
 
 impl Statuses {
     /// Returns the index of the new slot.
-    pub(super) fn add(&mut self, target: Arc<Target>) -> usize {
+    pub(super) fn add(&mut self, deployment: Deployment) -> usize {
         self.next_index += 1;
         let slot = Slot {
-            group: target.name().key(),
-            target,
+            group: deployment.name().key(),
+            deployment,
             added_ms: clock::now_ms(),
             is_outdated: false,
             is_changed: true,
@@ -123,8 +124,8 @@ impl Statuses {
     }
 
     /// Returns the deployments whose releases a service may be using.
-    pub(super) fn known(&self) -> Vec<Arc<Target>> {
-        self.slots.values().map(|slot| &slot.target).chain(&self.ended).cloned().collect()
+    pub(super) fn known(&self) -> Vec<Deployment> {
+        self.slots.values().map(|slot| &slot.deployment).chain(&self.ended).cloned().collect()
     }
 
     /// Returns all inputs of a deployment, except whether the peer is stopping.
@@ -135,7 +136,7 @@ impl Statuses {
         // The first push can arrive before the peer knows that its catalogue is complete.
         let first_ms = wanted.latest.as_ref().filter(|it| it.version == Version::FIRST).map(|it| it.stamp.wall_ms());
         let is_unpublished =
-            slot.is_some_and(|it| self.unknown.contains(it.target.name()) || first_ms > Some(it.added_ms));
+            slot.is_some_and(|it| self.unknown.contains(it.deployment.name()) || first_ms > Some(it.added_ms));
         Wanted { awaited, is_unpublished, is_outdated: slot.is_none_or(|slot| slot.is_outdated), ..wanted }
     }
 
@@ -143,15 +144,14 @@ impl Statuses {
     pub(super) fn views<'a>(&'a self, candidates: &'a Candidates) -> Vec<View<'a, impl Deref<Target = Wanted>>> {
         let view = |(index, slot): (&'a usize, &'a Slot)| {
             let wanted = LazyCell::new(|| self.wanted(*index, candidates));
-            View { target: &slot.target, report: slot.report.as_ref(), wanted }
+            View { deployment: &slot.deployment, report: slot.report.as_ref(), wanted }
         };
         self.slots.iter().map(view).collect()
     }
 
-    /// Returns the previous report.
-    pub(super) fn set(&mut self, index: usize, report: Report) -> Option<Report> {
-        let Slot { target, report: known, unhealthy, .. } = self.slots.get_mut(&index)?;
-        let name = target.name();
+    pub(super) fn set(&mut self, index: usize, report: Report) {
+        let Some(Slot { deployment, report: known, unhealthy, .. }) = self.slots.get_mut(&index) else { return };
+        let name = deployment.name();
         if let Some(awaited) = &report.awaited
             && known.as_ref().is_none_or(|known| known.awaited != report.awaited)
         {
@@ -169,7 +169,7 @@ impl Statuses {
             Health::Passed if unhealthy.take().is_some() => info!("[Deploy] {name} is healthy again"),
             _ => {}
         }
-        known.replace(report)
+        *known = Some(report);
     }
 
     /// Returns whether the summary has changed.
@@ -184,7 +184,7 @@ impl Statuses {
     pub(super) fn set_problem(&mut self, index: usize, code: ConditionCode, problem: Option<String>) -> bool {
         let Some(slot) = self.slots.get_mut(&index) else { return false };
         let Some(problem) = problem else { return slot.problems.remove(&code).is_some() };
-        let detail = printable(&format!("{}: {problem}", slot.target.name()));
+        let detail = printable(&format!("{}: {problem}", slot.deployment.name()));
         let is_new = slot.problems.insert(code, detail.clone()).as_ref() != Some(&detail);
         if is_new {
             warn!("[Deploy] {detail}");
@@ -193,12 +193,13 @@ impl Statuses {
     }
 
     /// Returns whether the summary has changed. A warning about a service applies to all its names.
-    pub(super) fn set_warning(&mut self, own: &Target, subject: Warning, text: Option<String>) -> bool {
+    pub(super) fn set_warning(&mut self, own: &Deployment, subject: Warning, text: Option<String>) -> bool {
         let text = text.map(|text| truncated(&printable(&text), MAX_DEFINITION_BYTES).to_owned());
-        let applies = |it: &Target| it.is_same(own) || (subject != Warning::OldProcess && it.is_declared_with(own));
+        let applies =
+            |it: &Deployment| it.is_same(own) || (subject != Warning::OldProcess && it.service.is_same(&own.service));
 
         let mut has_changed = false;
-        for slot in self.slots.values_mut().filter(|slot| applies(&slot.target)) {
+        for slot in self.slots.values_mut().filter(|slot| applies(&slot.deployment)) {
             has_changed |= slot.warnings.remove(&subject) != text;
             slot.warnings.extend(text.clone().map(|text| (subject, text)));
         }
@@ -211,18 +212,19 @@ impl Statuses {
 
     /// Returns the deployments whose names no file has.
     pub(super) fn unpublished(&self) -> impl Iterator<Item = usize> {
-        self.slots.iter().filter(|(_, slot)| self.unknown.contains(slot.target.name())).map(|(index, _)| *index)
+        self.slots.iter().filter(|(_, slot)| self.unknown.contains(slot.deployment.name())).map(|(index, _)| *index)
     }
 
     /// Returns the deployments whose service lacks a program, user or group.
     fn waiting(&self) -> Vec<usize> {
-        let is_waiting = |index: &usize| self.slots.get(index).is_some_and(|slot| slot.target.lacks().is_some());
+        let is_waiting =
+            |index: &usize| self.slots.get(index).is_some_and(|slot| slot.deployment.service.lacks().is_some());
         self.sequences.iter().filter(|sequence| sequence.iter().any(is_waiting)).flatten().copied().collect()
     }
 
     pub(super) fn review_services(&mut self) {
         let waiting = self.waiting();
-        let deployments = self.slots.iter().map(|(index, slot)| (*index, slot.target.name().key())).collect();
+        let deployments = self.slots.iter().map(|(index, slot)| (*index, slot.deployment.name().key())).collect();
         self.services.review(deployments, |index| !waiting.contains(&index));
     }
 
@@ -242,16 +244,16 @@ impl Statuses {
 
     /// Returns the names for which this machine goes first. A canary for any name is one for the fleet configuration.
     pub(super) fn canary_for(&self) -> Vec<NameKey> {
-        let targets = || self.slots.values().map(|slot| &slot.target);
-        let is_any = targets().any(|target| target.is_canary);
-        let first = targets().filter(|target| target.is_canary || (is_any && target.source == Source::ConfigFrom));
-        first.map(|target| target.name().key()).collect()
+        let all = || self.slots.values().map(|slot| &slot.deployment);
+        let is_any = all().any(|it| it.service.is_canary);
+        let first = all().filter(|it| it.service.is_canary || (is_any && it.service.is_configuration()));
+        first.map(|it| it.name().key()).collect()
     }
 
     fn by_name(&self) -> impl Iterator<Item = Vec<&Slot>> {
         let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for slot in self.slots.values() {
-            names.entry(slot.target.name()).or_default().push(slot);
+            names.entry(slot.deployment.name()).or_default().push(slot);
         }
         names.into_values()
     }
@@ -265,7 +267,7 @@ impl Statuses {
     }
 
     pub(super) fn summary(&self) -> Summary {
-        let known = || self.slots.values().filter_map(|slot| Some((slot.target.name(), slot.report.as_ref()?)));
+        let known = || self.slots.values().filter_map(|slot| Some((slot.deployment.name(), slot.report.as_ref()?)));
         let waiting = self.waiting();
         let is_complete = self.slots.iter().all(|(index, slot)| slot.report.is_some() || waiting.contains(index));
         let live =
@@ -273,13 +275,16 @@ impl Statuses {
         let drifted =
             known().filter_map(|(name, status)| Some(format!("{name} has {}", describe(status.drift.as_ref()?))));
         let unknown = self.unknown.iter().map(|name| {
-            let service =
-                self.slots.values().filter(|it| it.target.name() == name).find_map(|it| it.target.service_name());
+            let service = self
+                .slots
+                .values()
+                .filter(|it| it.deployment.name() == name)
+                .find_map(|it| it.deployment.service.name.as_ref());
             let consequence = service.map(|service| format!(", and a new machine cannot start {service} without it"));
             format!("{name} has not been published{}", consequence.unwrap_or_default())
         });
         let unhealthy =
-            |slot: &Slot| Some(format!("{} is unhealthy: {}", slot.target.name(), slot.unhealthy.as_ref()?));
+            |slot: &Slot| Some(format!("{} is unhealthy: {}", slot.deployment.name(), slot.unhealthy.as_ref()?));
         let record = |slots: Vec<&Slot>| {
             let records: Option<Vec<_>> = slots.into_iter().map(|slot| slot.record(&self.omitted)).collect();
             records?.into_iter().reduce(DeploymentReport::merge)

@@ -27,7 +27,7 @@ pub(super) fn observe(link: &Path) -> Link {
 pub(super) async fn watch(deployer: Arc<Deployer>) {
     loop {
         sleep(SCAN_INTERVAL).await;
-        let link = |(index, slot): (&usize, &Slot)| (*index, slot.target.deployment.path.clone());
+        let link = |(index, slot): (&usize, &Slot)| (*index, slot.deployment.artifact.path.clone());
         let links: Vec<_> = deployer.statuses.lock().slots.iter().map(link).collect();
         if links.is_empty() {
             continue;

@@ -13,12 +13,12 @@ use grapevine_base::clock;
 use grapevine_control::wire::systemd::Unit;
 use tokio::time::{Instant, sleep};
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::sequence::host::Fault;
+use crate::deploy::service::{Service, systemctl_arguments};
 use crate::deploy::status::Warning;
 use crate::deploy::systemd::systemctl::Status;
-pub use crate::deploy::systemd::systemctl::arguments;
 use crate::deploy::systemd::watch::Watch;
-use crate::deploy::target::Target;
 use crate::hook::Step;
 
 mod journal;
@@ -35,15 +35,15 @@ const GLANCE: Duration = Duration::from_millis(500);
 type Command<'a> = BoxFuture<'a, Result<(), Fault>>;
 
 pub(super) struct Supervisor<'a> {
-    pub(super) target: &'a Target,
+    pub(super) deployment: &'a Deployment,
     pub(super) watch: &'a Watch,
     pub(super) warn: &'a (dyn Fn(Warning, Option<String>) + Sync),
 }
 
 /// Returns the IDs of the service's running invocations.
-pub(super) async fn invocations(target: &Target) -> Result<BTreeSet<String>, String> {
+pub(super) async fn invocations(service: &Service) -> Result<BTreeSet<String>, String> {
     let mut running = BTreeSet::new();
-    for (_, status) in members::show(&target.systemd.units).await? {
+    for (_, status) in members::show(&service.systemd.units).await? {
         if !status.has_ended() && !status.invocation.is_empty() {
             running.insert(status.invocation);
         }
@@ -68,7 +68,7 @@ impl Supervisor<'_> {
             Step::Drain => self.drain(command).await,
             Step::Reload => self.reload(command).await,
             Step::Health => {
-                let result = if self.target.has_units() { self.health(command).await } else { command.await };
+                let result = if self.service().has_units() { self.health(command).await } else { command.await };
                 if result.is_ok() {
                     (self.warn)(Warning::NoCheck, self.describe_missing_check());
                     self.review_listeners().await;
@@ -88,23 +88,24 @@ impl Supervisor<'_> {
 
     /// Returns whether no explicit command overrides `systemctl VERB UNITS`.
     fn is_supplied(&self, step: Step, verb: &str, units: &[Unit]) -> bool {
-        self.target.program(step).is_some_and(|program| program.args == arguments(verb, units))
+        self.deployment.program(step).is_some_and(|program| program.args == systemctl_arguments(verb, units))
     }
 
-    fn restarts(&self) -> bool {
-        self.is_supplied(Step::Reload, "restart", &self.target.systemd.units)
+    fn service(&self) -> &Service {
+        &self.deployment.service
     }
 
     fn describe_long_delay(&self) -> Option<String> {
-        let timeout = self.target.deployment.timeout;
-        self.target.systemd.lacks_timeout.then(|| {
+        let timeout = self.service().timeout();
+        let delays = self.service().systemd.drain.is_some_and(|drain| drain.delays);
+        (delays && self.service().timeout.is_none()).then(|| {
             format!("with `delay`, a release that fails to start keeps all requests waiting for {timeout:?}; set `timeout` to the time that a start needs")
         })
     }
 
     /// Only a service that has passed `health` must be listening. With `delay`, the port may open before that.
     async fn review_listeners(&self) {
-        if let Some(drain) = self.target.systemd.drain
+        if let Some(drain) = self.service().systemd.drain
             && !self.watch.has_listener.load(Ordering::Relaxed)
         {
             let warning = port_drain::describe_unused(drain).await;
@@ -114,18 +115,18 @@ impl Supervisor<'_> {
     }
 
     fn drain_units(&self) -> impl Iterator<Item = Unit> + use<'_> {
-        self.target.systemd.drain.iter().chain(&self.target.systemd.former_drains).map(|drain| drain.unit())
+        self.service().systemd.drain.iter().chain(&self.service().systemd.former_drains).map(|drain| drain.unit())
     }
 
     /// Finds what would make a later step fail, while the machine still serves.
     async fn check(&self, release: &Path) -> Result<(), String> {
         self.check_machine().await?;
-        unit_files::check(self.target, release).await
+        unit_files::check(self.deployment, release).await
     }
 
     async fn check_machine(&self) -> Result<(), String> {
-        let systemd = &self.target.systemd;
-        let will_reload = self.target.removal.is_none() && !self.watch.is_in_maintenance();
+        let systemd = &self.service().systemd;
+        let will_reload = self.service().removal.is_none() && !self.watch.is_in_maintenance();
         let units = if will_reload { systemd.units.as_slice() } else { &[] };
         for unit in units {
             let status = systemctl::show(unit).await?;
@@ -133,7 +134,7 @@ impl Supervisor<'_> {
                 "masked" => return Err(format!("{unit} is masked; run `systemctl unmask {unit}`")),
                 _ if systemd.installs(unit) => {}
                 "not-found" => return Err(format!("{unit} does not exist; install it, or set `unit-file`")),
-                _ if self.restarts() => {
+                _ if self.deployment.restarts_units() => {
                     systemctl::check_permission(unit, &status, &format!("--allow-unit {}", status.id)).await?;
                 }
                 _ => {}
@@ -149,17 +150,17 @@ impl Supervisor<'_> {
     async fn drain(&self, command: Command<'_>) -> Result<(), Fault> {
         // A restart has no `check`.
         self.check_machine().await.map_err(|message| Fault::new(Step::Drain, &message))?;
-        let Some(drain) = self.target.systemd.drain else { return command.await };
+        let Some(drain) = self.service().systemd.drain else { return command.await };
 
         let started_ms = clock::now_ms();
         if let Err(fault) = command.await {
-            return Err(explain_start(self.target, Step::Drain, &[drain.unit()], started_ms).await.unwrap_or(fault));
+            return Err(explain_start(self.service(), Step::Drain, &[drain.unit()], started_ms).await.unwrap_or(fault));
         }
         Ok(())
     }
 
     pub(super) async fn await_connections(&self, hurry: impl Future<Output = ()>) {
-        if let Some((drain, limit)) = self.target.systemd.drain.zip(self.target.connection_wait()) {
+        if let Some((drain, limit)) = self.service().systemd.drain.zip(self.service().connection_wait()) {
             (self.warn)(Warning::OpenConnections, port_drain::wait(drain, limit, hurry).await.err());
         }
     }
@@ -167,8 +168,8 @@ impl Supervisor<'_> {
     /// Returns whether the step's command stops the units, so that [`Self::after_stop`] enforces its `timeout`.
     pub(super) fn stops_units(&self, step: Step) -> bool {
         match step {
-            Step::Reload => self.restarts(),
-            Step::Stop => self.is_supplied(step, "stop", &self.target.systemd.units),
+            Step::Reload => self.deployment.restarts_units(),
+            Step::Stop => self.is_supplied(step, "stop", &self.service().systemd.units),
             Step::Check | Step::Drain | Step::Health | Step::Ready | Step::Undrain => false,
         }
     }
@@ -181,7 +182,7 @@ impl Supervisor<'_> {
             return command.await;
         }
 
-        let timeout = self.target.deployment.timeout;
+        let timeout = self.service().timeout();
         let expiry = async {
             let started = Instant::now();
             let mut paused = Duration::ZERO;
@@ -189,7 +190,7 @@ impl Supervisor<'_> {
                 let before = Instant::now();
                 sleep(GLANCE).await;
                 if self.is_stopping().await {
-                    paused = (paused + before.elapsed()).min(self.watch.stop_limit(self.target));
+                    paused = (paused + before.elapsed()).min(self.watch.stop_limit(self.service()));
                 }
             }
         };
@@ -200,7 +201,7 @@ impl Supervisor<'_> {
     }
 
     async fn is_stopping(&self) -> bool {
-        let units = members::show(&self.target.systemd.units).await.unwrap_or_default();
+        let units = members::show(&self.service().systemd.units).await.unwrap_or_default();
         for (unit, status) in &units {
             self.watch.note_stop_timeout(unit, status);
         }
@@ -216,11 +217,11 @@ impl Supervisor<'_> {
 
     async fn reload(&self, command: Command<'_>) -> Result<(), Fault> {
         let fault = |message: String| Fault::new(Step::Reload, &message);
-        let systemd = &self.target.systemd;
+        let systemd = &self.service().systemd;
         self.watch.forget();
-        unit_files::install(systemd, self.restarts()).await.map_err(fault)?;
+        unit_files::install(systemd, self.deployment.restarts_units()).await.map_err(fault)?;
         let watched = members::names(&systemd.units).await;
-        if self.restarts() {
+        if self.deployment.restarts_units() {
             // A crash loop has used up the unit's starts, which would keep its revert from starting. This fails for a unit
             // that is not loaded, and so has nothing to reset.
             drop(systemctl::run("reset-failed", &watched).await);
@@ -231,16 +232,16 @@ impl Supervisor<'_> {
         let started_ms = clock::now_ms();
         let restart = async {
             command.await?;
-            if self.restarts() {
+            if self.deployment.restarts_units() {
                 members::await_restarts(&systemd.units).await;
             }
             Ok(())
         };
         if let Err(failure) = self.after_stop(Step::Reload, Box::pin(restart)).await {
-            let units = if self.restarts() { systemd.units.as_slice() } else { &[] };
+            let units = if self.deployment.restarts_units() { systemd.units.as_slice() } else { &[] };
             // A restart has no `check`, and may have no drain either.
             self.check_machine().await.map_err(fault)?;
-            return Err(explain_start(self.target, Step::Reload, units, started_ms).await.unwrap_or(failure));
+            return Err(explain_start(self.service(), Step::Reload, units, started_ms).await.unwrap_or(failure));
         }
 
         let mut disabled = None;
@@ -249,7 +250,7 @@ impl Supervisor<'_> {
                 disabled = disabled.or(describe_boot(&unit, &status));
             }
             // Another command may only have asked for a start.
-            if self.restarts() || status.is_active() {
+            if self.deployment.restarts_units() || status.is_active() {
                 self.watch.begin(&unit, status, started_ms);
             }
         }
@@ -262,7 +263,7 @@ impl Supervisor<'_> {
         let crash = async {
             loop {
                 sleep(GLANCE).await;
-                if let Err(fault) = self.watch.check(self.target).await {
+                if let Err(fault) = self.watch.check(self.service()).await {
                     return fault;
                 }
             }
@@ -273,22 +274,23 @@ impl Supervisor<'_> {
         };
 
         let is_refused = result.as_ref().is_err_and(|fault| fault.is_refused);
-        self.watch.check(self.target).await.map_err(|fault| Fault { is_refused, ..fault }).and(result)
+        self.watch.check(self.service()).await.map_err(|fault| Fault { is_refused, ..fault }).and(result)
     }
 
     fn describe_missing_check(&self) -> Option<String> {
-        let unit = self.target.systemd.units.first()?;
-        (self.watch.is_blind() && !self.target.has_probe()).then(|| {
+        let unit = self.service().systemd.units.first()?;
+        (self.watch.is_blind() && !self.service().has_probe()).then(|| {
             format!("{unit} has no process, so nothing checks a release after its start; add `health`, or list its services in `unit`")
         })
     }
 
     async fn stop(&self, command: Command<'_>) -> Result<(), Fault> {
         let fault = |message: String| Fault::new(Step::Stop, &message);
-        let systemd = &self.target.systemd;
+        let systemd = &self.service().systemd;
         if let Err(failure) = self.after_stop(Step::Stop, command).await {
             // Stopping fails for a unit that does not exist, as when a removal is repeated after a crash.
-            if !self.stops_units(Step::Stop) || !invocations(self.target).await.is_ok_and(|running| running.is_empty())
+            if !self.stops_units(Step::Stop)
+                || !invocations(self.service()).await.is_ok_and(|running| running.is_empty())
             {
                 return Err(failure);
             }
@@ -337,8 +339,8 @@ async fn restart_crashed(units: &[Unit]) {
 }
 
 /// Describes the first unit that has failed to start, because `systemctl` only refers to the journal.
-async fn explain_start(target: &Target, step: Step, units: &[Unit], since_ms: u64) -> Option<Fault> {
-    let has_timed_out = Duration::from_millis(clock::now_ms().saturating_sub(since_ms)) >= target.deployment.timeout;
+async fn explain_start(service: &Service, step: Step, units: &[Unit], since_ms: u64) -> Option<Fault> {
+    let has_timed_out = Duration::from_millis(clock::now_ms().saturating_sub(since_ms)) >= service.timeout();
     let mut units = members::show(units).await.ok()?;
     // A target, or a unit that has yet to begin, only waits for the culprit.
     units.sort_by_key(|(_, status)| !status.has_process || (status.has_job && status.has_ended()));
@@ -354,7 +356,7 @@ async fn explain_start(target: &Target, step: Step, units: &[Unit], since_ms: u6
             continue;
         }
 
-        let cause = journal::cause(target, unit, since_ms, None).await;
+        let cause = journal::cause(service, unit, since_ms, None).await;
         if let Some(reason) = describe_hanging_start(status) {
             let message =
                 format!("{unit} has Type={}, but its program {reason}\n{}", status.kind, cause.unwrap_or_default());

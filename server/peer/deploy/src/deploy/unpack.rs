@@ -26,7 +26,7 @@ use crate::deploy::releases::{
 use crate::deploy::repair::written_by;
 use crate::deploy::room::{Room, Space, unlinked_bytes};
 use crate::deploy::sequence::host::Goal;
-use crate::deploy::target::Target;
+use crate::deploy::service::Artifact;
 use crate::stored_blob;
 
 /// A release that is complete, and not live yet.
@@ -62,11 +62,11 @@ impl Releases {
         &self,
         goal: &Goal,
         base: Option<&Release>,
-        target: &Target,
+        artifact: &Artifact,
         room: &Room,
         terms: Terms,
     ) -> Result<Unpacked, DeployError> {
-        goal.read(|blob| self.unpack_blob(&blob, goal, base, target, room, terms))
+        goal.read(|blob| self.unpack_blob(&blob, goal, base, artifact, room, terms))
     }
 
     fn unpack_blob(
@@ -74,18 +74,18 @@ impl Releases {
         blob: &Blob,
         goal: &Goal,
         base: Option<&Release>,
-        target: &Target,
+        artifact: &Artifact,
         room: &Room,
         terms: Terms,
     ) -> Result<Unpacked, DeployError> {
-        let attributes = target.deployment.attributes;
-        let is_private = goal.is_private(target);
+        let attributes = artifact.attributes;
+        let is_private = goal.is_private(artifact);
         let index = base.filter(|it| it.attributes == attributes).and_then(|it| load_index(&self.dir(it), is_private));
         let base = base.map(|base| self.dir(base));
         let written = base.iter().flat_map(|base| written_by(base, goal.content));
         let plan =
-            Plan::with_index(self.content(blob.clone(), goal, target)?.copying(written), base.as_deref(), index)?;
-        let copies = self.make_room(plan.cost(), base.as_deref(), target, room, terms)?;
+            Plan::with_index(self.content(blob.clone(), goal, artifact)?.copying(written), base.as_deref(), index)?;
+        let copies = self.make_room(plan.cost(), base.as_deref(), artifact, room, terms)?;
         let reuse = if copies == Copies::Fit { Reuse::Copy } else { Reuse::Link };
         let version = goal.update.version;
         let release = Release {
@@ -125,7 +125,7 @@ impl Releases {
             }
         }
 
-        warn_about_access(&self.content_path(&release), self.effective(attributes), target);
+        warn_about_access(&self.content_path(&release), self.effective(attributes), artifact);
         Ok(Unpacked { release: goal.label(release), listing, is_reachable: reuse == Reuse::Link })
     }
 
@@ -134,7 +134,7 @@ impl Releases {
         &self,
         DiskCost { written_bytes, reused_bytes, entries, linkable_entries, has_large_file }: DiskCost,
         base: Option<&Path>,
-        target: &Target,
+        artifact: &Artifact,
         room: &Room,
         terms: Terms,
     ) -> Result<Copies, DeployError> {
@@ -143,7 +143,7 @@ impl Releases {
         let reserve_bytes = if has_large_file && !has_clones { terms.reserve_bytes } else { 0 };
         let mut needed = Space { bytes: written_bytes + copied_bytes + reserve_bytes, inodes: entries };
 
-        if has_clones || !(target.has_hard_links && terms.is_repairable) {
+        if has_clones || !(artifact.has_hard_links && terms.is_repairable) {
             if reserve_bytes > 0 && room.check(self.path(), Space::of_bytes(needed.bytes)).is_err() {
                 // The base can make way for that download.
                 needed.bytes -= base.map_or(0, unlinked_bytes).min(reserve_bytes);
@@ -154,12 +154,12 @@ impl Releases {
         }
 
         room.make(self, Space { bytes: written_bytes, inodes: entries - linkable_entries }, None)?;
-        Ok(Copies::Omitted { needed: (!target.has_hard_links).then_some(needed) })
+        Ok(Copies::Omitted { needed: (!artifact.has_hard_links).then_some(needed) })
     }
 
     /// Says why the linked release has hard links, unless the deployment asks for them.
-    pub(super) fn link_problem(&self, target: &Target) -> Option<String> {
-        if target.has_hard_links {
+    pub(super) fn link_problem(&self, artifact: &Artifact) -> Option<String> {
+        if artifact.has_hard_links {
             return None;
         }
         let linked = linked_release(self.link()).ok()??;
@@ -172,27 +172,27 @@ impl Releases {
 
     /// Takes up a retained release for `goal`, which has its content, unless a published entry has changed. Like a
     /// new release, it then has only what was published, and links to the shared data.
-    pub(super) fn revive(&self, release: &Release, goal: &Goal, target: &Target) -> Option<Unpacked> {
+    pub(super) fn revive(&self, release: &Release, goal: &Goal, artifact: &Artifact) -> Option<Unpacked> {
         drop(self.lock_spare());
         let dir = self.dir(release);
-        let TreeIndex { listing, .. } = load_index(&dir, goal.is_private(target))?;
+        let TreeIndex { listing, .. } = load_index(&dir, goal.is_private(artifact))?;
         let unpacked = Unpacked { release: goal.label(release.clone()), listing, is_reachable: true };
         // A path may have become shared since, and have data of its own.
         let is_linked = |path| dir.join(path).symlink_metadata().ok().is_none_or(|found| found.is_symlink());
-        let is_unchanged = target.shared.iter().all(is_linked) && !self.is_stale(&unpacked, target);
-        (is_unchanged && set_aside_additions(&dir, &unpacked.listing, target)).then_some(unpacked)
+        let is_unchanged = artifact.shared.iter().all(is_linked) && !self.is_stale(&unpacked, artifact);
+        (is_unchanged && set_aside_additions(&dir, &unpacked.listing, artifact)).then_some(unpacked)
     }
 
-    pub(super) fn is_stale(&self, unpacked: &Unpacked, target: &Target) -> bool {
-        unpacked.is_reachable && !is_intact(&unpacked.listing, &self.dir(&unpacked.release), &target.shared)
+    pub(super) fn is_stale(&self, unpacked: &Unpacked, artifact: &Artifact) -> bool {
+        unpacked.is_reachable && !is_intact(&unpacked.listing, &self.dir(&unpacked.release), &artifact.shared)
     }
 
     fn effective(&self, attributes: Attributes) -> Attributes {
         Attributes { gid: attributes.gid.or_else(|| self.inherited_group()), ..attributes }
     }
 
-    pub(super) fn content(&self, blob: Blob, goal: &Goal, target: &Target) -> Result<Content, TreeError> {
-        self.content_with(blob, goal, self.effective(target.deployment.attributes), target)
+    pub(super) fn content(&self, blob: Blob, goal: &Goal, artifact: &Artifact) -> Result<Content, TreeError> {
+        self.content_with(blob, goal, self.effective(artifact.attributes), artifact)
     }
 
     fn content_with(
@@ -200,23 +200,23 @@ impl Releases {
         blob: Blob,
         goal: &Goal,
         attributes: Attributes,
-        target: &Target,
+        artifact: &Artifact,
     ) -> Result<Content, TreeError> {
         // The service is expected to write to these, which would leave no machine with a complete blob.
-        let shared = target.shared.iter().map(|shared| shared.as_ref().to_owned());
+        let shared = artifact.shared.iter().map(|shared| shared.as_ref().to_owned());
         let content = Content::new(blob, self.file_name(), attributes)?.copying(shared);
         let content = content.taking_files_from(placed_root(self.link()));
-        Ok(if goal.is_private(target) { content.closed_to_others() } else { content })
+        Ok(if goal.is_private(artifact) { content.closed_to_others() } else { content })
     }
 
     /// Accepts a release as its check has left it. Later changes are drift.
     pub(super) fn seal(
         &self,
         Unpacked { release, listing, .. }: &Unpacked,
-        target: &Target,
+        artifact: &Artifact,
     ) -> Result<(), DeployError> {
         let dir = self.dir(release);
-        let is_untouched = target.deployment.check.is_none() && target.shared.is_empty();
+        let is_untouched = artifact.check.is_none() && artifact.shared.is_empty();
         let inventory = if is_untouched { Inventory::of(listing) } else { Inventory::take(listing, &dir) };
         let path = inventory_path(&dir);
         Ok(fs::write(&path, inventory.as_bytes()).map_err(TreeError::io("write", &path))?)
@@ -227,14 +227,14 @@ impl Releases {
         &self,
         release: &Release,
         goal: &Goal,
-        target: &Target,
+        artifact: &Artifact,
         room: &Room,
     ) -> Result<Option<Drift>, DeployError> {
-        if !target.has_hard_links && room.check(self.path(), Space::of_bytes(goal.update.size_bytes / 2)).is_err() {
+        if !artifact.has_hard_links && room.check(self.path(), Space::of_bytes(goal.update.size_bytes / 2)).is_err() {
             self.delete_spare();
         }
         let blob = directory::open(goal.blob_dir()?, goal.content).map_err(io::Error::from)?;
-        let mut content = self.content_with(blob.clone(), goal, release.attributes, target)?;
+        let mut content = self.content_with(blob.clone(), goal, release.attributes, artifact)?;
         let dir = self.dir(release);
         match load_kept(&dir).map(|kept| kept.index) {
             Some(TreeIndex { manifest, listing }) => {
@@ -249,7 +249,7 @@ impl Releases {
         }
         let before = load_inventory(&dir).unwrap_or_default();
         let mut inventory = before.clone();
-        let drift = inventory.compare(&content, &dir, &target.shared)?;
+        let drift = inventory.compare(&content, &dir, &artifact.shared)?;
         if inventory != before {
             // Without it, the next comparison only reads more.
             drop(fs::write(inventory_path(&dir), inventory.as_bytes()));
@@ -271,8 +271,8 @@ impl Releases {
 
 impl Goal {
     /// Returns whether other users cannot read its releases: it is confidential, and the configured `mode` does not allow it.
-    pub(super) fn is_private(&self, target: &Target) -> bool {
-        self.is_confidential && target.deployment.attributes.mode.is_none_or(|mode| mode & 0o004 == 0)
+    pub(super) fn is_private(&self, artifact: &Artifact) -> bool {
+        self.is_confidential && artifact.attributes.mode.is_none_or(|mode| mode & 0o004 == 0)
     }
 
     fn blob_dir(&self) -> io::Result<&Path> {
@@ -293,7 +293,7 @@ impl Goal {
 }
 
 /// Warns if a release has a group, presumably that of its service, which cannot read it.
-fn warn_about_access(path: &Path, attributes: Attributes, target: &Target) {
+fn warn_about_access(path: &Path, attributes: Attributes, artifact: &Artifact) {
     let Some(found) = path.metadata().ok().filter(|_| attributes.gid.is_some() && attributes.uid.is_none()) else {
         return;
     };
@@ -302,7 +302,7 @@ fn warn_about_access(path: &Path, attributes: Attributes, target: &Target) {
         let remedy = if found.is_dir() { "run `chmod g+rX` on the source and push again" } else { "change `mode`" };
         warn!(
             "[Deploy] {} has mode {:04o}, so its group cannot read it; {remedy}",
-            target.deployment.name,
+            artifact.name,
             found.mode() & 0o777
         );
     }

@@ -1,5 +1,7 @@
-//! Runs a service's sequence on this machine's disk, clock and processes.
+//! Runs a group's sequence on this machine's disk, clock and processes.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,7 +10,7 @@ use futures_util::{FutureExt as _, TryFutureExt as _};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::deploy_state::{GroupRecord, State};
 use grapevine_control::wire::slot::ServiceReport;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
@@ -18,19 +20,20 @@ use shared::rng::Rng;
 use shared::wire::deployment::Release;
 use tokio::time::{sleep, timeout};
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::error::{DeployError, command_message};
 use crate::deploy::releases::{Releases, linked_release, shared_path};
 use crate::deploy::room::{Room, Space};
-use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Repair, Report, RoomRequest, Task, Wanted};
+use crate::deploy::sequence::host::{Fault, Goal, GroupHost, Host, Link, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::{Member, Sequence};
+use crate::deploy::service::{Artifact, HealthCheck, Program};
 use crate::deploy::shared_paths::relocation::inherit;
 use crate::deploy::status::Warning;
 use crate::deploy::systemd::watch::Watch;
 use crate::deploy::systemd::{self, Supervisor};
-use crate::deploy::target::{HealthCheck, Source, Target};
 use crate::deploy::unpack::{Terms, Unpacked};
 use crate::deploy::url_check::UrlCheck;
-use crate::deploy::{Deployer, Program, seeds, symlinks, url_check};
+use crate::deploy::{Deployer, seeds, symlinks, url_check};
 use crate::hook::{Hook, HookArgs, Step, orphan};
 
 /// Time for a running change to finish when the peer shuts down.
@@ -39,11 +42,18 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 const LONGEST_STOP: Duration = Duration::from_hours(24);
 
 #[derive(Debug)]
+struct GroupWorker {
+    deployer: Arc<Deployer>,
+    indices: Vec<usize>,
+    watch: Arc<Watch>,
+}
+
+#[derive(Debug)]
 struct Worker {
     deployer: Arc<Deployer>,
     index: usize,
-    target: Arc<Target>,
-    /// Shared by the whole service.
+    deployment: Deployment,
+    /// Shared by the whole group.
     watch: Arc<Watch>,
     health_check: OnceLock<Result<UrlCheck, String>>,
     ready_check: OnceLock<Result<UrlCheck, String>>,
@@ -51,31 +61,32 @@ struct Worker {
     releases: Mutex<Option<Arc<Releases>>>,
 }
 
-/// Runs the deployments of one service. Each has the index of its slot, and its last report in an earlier sequence.
-pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Arc<Target>, Option<Report>)>) {
+/// Runs the deployments of one group. Each has the index of its slot, and its last report in an earlier sequence.
+pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Deployment, Option<Report>)>) {
     let shutdown = deployer.tasks.token().clone();
     let indices: Vec<_> = slots.iter().map(|(index, ..)| *index).collect();
-    if let Some(reason) = slots.iter().find_map(|(_, target, _)| target.lacks()) {
+    if let Some(reason) = slots.iter().find_map(|(_, deployment, _)| deployment.service.lacks()) {
         if shutdown.run_until_cancelled(deployer.await_lack(&indices, reason)).await.is_some() {
             deployer.end(&indices, &[]);
         }
         return;
     }
     let watch = Arc::default();
-    let member = |(index, target, former): (usize, Arc<Target>, Option<Report>)| {
+    let member = |(index, deployment, former): (usize, Deployment, Option<Report>)| {
         let worker = Worker {
             deployer: Arc::clone(&deployer),
             index,
-            target: Arc::clone(&target),
+            deployment: deployment.clone(),
             watch: Arc::clone(&watch),
             health_check: OnceLock::new(),
             ready_check: OnceLock::new(),
             releases: Mutex::default(),
         };
-        Member::new(worker, target, former)
+        Member::new(worker, deployment, former)
     };
     let rng = Rng::from_seed(getrandom::u64().unwrap_or_default());
-    let sequence = Sequence::new(slots.into_iter().map(member).collect(), deployer.options.is_one_run, rng);
+    let group = GroupWorker { deployer: Arc::clone(&deployer), indices: indices.clone(), watch: Arc::clone(&watch) };
+    let sequence = Sequence::new(group, slots.into_iter().map(member).collect(), deployer.options.is_one_run, rng);
     let stop = async {
         shutdown.cancelled().await;
         for index in &indices {
@@ -99,22 +110,22 @@ impl Worker {
 
     async fn on_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Releases, &Target) -> Result<T, DeployError> + Send + 'static,
+        work: impl FnOnce(&Releases, &Artifact) -> Result<T, DeployError> + Send + 'static,
     ) -> Result<T, String> {
         let releases = self.releases()?;
-        let target = Arc::clone(&self.target);
-        self.deployer.blocking(move || work(&releases, &target)).await
+        let artifact = Arc::clone(&self.deployment.artifact);
+        self.deployer.blocking(move || work(&releases, &artifact)).await
     }
 
     /// Like [`Self::on_disk`], for work that reads blobs. One that it has set aside is no longer wanted until it is back.
     async fn on_blobs<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Releases, &Target, &Room) -> Result<T, DeployError> + Send + 'static,
+        work: impl FnOnce(&Releases, &Artifact, &Room) -> Result<T, DeployError> + Send + 'static,
     ) -> Result<T, String> {
         let deployer = Arc::clone(&self.deployer);
         let index = self.index;
-        self.on_disk(move |releases, target| {
-            let result = work(releases, target, &deployer.room);
+        self.on_disk(move |releases, artifact| {
+            let result = work(releases, artifact, &deployer.room);
             deployer.review_blobs(index);
             result
         })
@@ -125,23 +136,23 @@ impl Worker {
     async fn tidy(&self) -> Result<(), String> {
         let goal = self.wanted().version;
         let room = Arc::clone(&self.deployer.room);
-        let Some(filling) = self.on_disk(move |releases, target| releases.tidy(goal, target, &room)).await? else {
+        let Some(filling) = self.on_disk(move |releases, artifact| releases.tidy(goal, artifact, &room)).await? else {
             return Ok(());
         };
         let releases = self.releases()?;
-        let target = Arc::clone(&self.target);
+        let artifact = Arc::clone(&self.deployment.artifact);
         let shutdown = self.deployer.tasks.token().clone();
-        let fill = move || releases.fill_spare(&filling, &target, || shutdown.is_cancelled());
+        let fill = move || releases.fill_spare(&filling, &artifact, || shutdown.is_cancelled());
         self.deployer.tasks.spawn(spawn_blocking(fill).map(drop));
         Ok(())
     }
 
     /// Performs a task that may change the conditions of the deployment.
     async fn perform_and_review(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {
-        let review = move |releases: &Releases, target: &Target| {
-            perform(task, releases, target)?;
-            let shared = (!target.shared.is_empty()).then(|| releases.shared_problem(target));
-            Ok((shared.flatten(), releases.link_problem(target)))
+        let review = move |releases: &Releases, artifact: &Artifact| {
+            perform(task, releases, artifact)?;
+            let shared = (!artifact.shared.is_empty()).then(|| releases.shared_problem(artifact));
+            Ok((shared.flatten(), releases.link_problem(artifact)))
         };
         let (shared, linked) = self.on_disk(review).await?;
         self.deployer.report_problem(self.index, ConditionCode::SharedPath, shared);
@@ -151,7 +162,7 @@ impl Worker {
 
     /// Lets each running invocation of a unit keep the release that it has started with. If systemd fails, no record changes.
     async fn note_invocations(&self) {
-        if let Ok(running) = systemd::invocations(&self.target).await {
+        if let Ok(running) = systemd::invocations(&self.deployment.service).await {
             drop(self.on_disk(move |releases, _| releases.note_invocations(running)).await);
         }
     }
@@ -163,15 +174,15 @@ impl Worker {
         limit: Duration,
         cancel: impl Future<Output = ()> + Send,
     ) -> Result<(), Fault> {
-        let deployment = &self.target.deployment;
+        let Deployment { service, artifact } = &self.deployment;
         let fault = |url_check::Failure { message, is_refused }| Fault { is_refused, ..Fault::new(step, &message) };
-        let built_in = if self.target.source == Source::ConfigFrom {
+        let built_in = if self.deployment.service.is_configuration() {
             let content = self.releases().map_err(|message| fault(message.into()))?.content_path(release);
             Some(self.deployer.run_built_in(self.index, step, content).err_into().boxed())
-        } else if let Some(HealthCheck::Url(url, options)) = self.target.probe(step) {
+        } else if let Some(HealthCheck::Url(url, options)) = service.probe(step) {
             let check = if step == Step::Ready { &self.ready_check } else { &self.health_check };
             let check = check.get_or_init(|| UrlCheck::new(url, options));
-            Some(check.as_ref().map_err(|it| fault(it.clone().into()))?.run(deployment.timeout).boxed())
+            Some(check.as_ref().map_err(|it| fault(it.clone().into()))?.run(service.timeout()).boxed())
         } else {
             None
         };
@@ -182,12 +193,12 @@ impl Worker {
                 () = cancel => Err(fault("cancelled".to_owned().into())),
             };
         }
-        let Some(Program { path, args }) = self.target.program(step) else { return Ok(()) };
+        let Some(Program { path, args }) = self.deployment.program(step) else { return Ok(()) };
         let releases = self.releases().map_err(|message| fault(message.into()))?;
         let details = HookArgs {
             file: release.file.clone(),
             version: release.version,
-            name: deployment.name.name.to_string(),
+            name: artifact.name.name.to_string(),
             path: releases.content_path(release),
             content: release.content,
         };
@@ -204,7 +215,34 @@ impl Worker {
     }
 }
 
+impl GroupHost for GroupWorker {
+    fn next_claim(&self) -> u64 {
+        // Starts at the time of day, which has advanced further than this counter by the next start.
+        self.deployer.last_claim.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    fn report(&self, group: Option<ServiceReport>, deployments: Vec<Report>) {
+        if let Some(group) = &group {
+            self.watch.follow(group);
+        }
+        self.deployer.report(&self.indices, group, deployments);
+    }
+
+    async fn load(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
+        let states = Arc::clone(&self.deployer.group_states);
+        let paths = paths.clone();
+        self.deployer.blocking(move || Ok(states.find(&paths))).await.unwrap_or_default()
+    }
+
+    async fn save(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), String> {
+        let states = Arc::clone(&self.deployer.group_states);
+        let paths = paths.clone();
+        self.deployer.blocking(move || states.replace(&paths, record)).await
+    }
+}
+
 impl Host for Worker {
+    type Group = GroupWorker;
     type Unpacked = Arc<Unpacked>;
 
     fn now_ms(&self) -> u64 {
@@ -215,7 +253,7 @@ impl Host for Worker {
         let candidates = self.deployer.candidates.lock();
         let statuses = self.deployer.statuses.lock();
         Wanted {
-            stop_ms: millis(self.watch.stop_limit(&self.target)),
+            stop_ms: millis(self.watch.stop_limit(&self.deployment.service)),
             lacks_process: self.watch.is_blind(),
             is_stopping: self.deployer.tasks.token().is_cancelled(),
             ..statuses.wanted(self.index, &candidates)
@@ -228,40 +266,26 @@ impl Host for Worker {
         drop(timeout(pause, changed.wait_for(|now| *now != revision)).await);
     }
 
-    fn next_claim(&self) -> u64 {
-        // Starts at the time of day, which has advanced further than this counter by the next start.
-        self.deployer.last_claim.fetch_add(1, Ordering::Relaxed) + 1
-    }
-
-    fn report(&self, report: Report) {
-        self.deployer.report(self.index, report);
-    }
-
-    fn report_service(&self, report: ServiceReport) {
-        self.watch.follow(&report);
-        self.deployer.report_service(self.index, report);
-    }
-
     async fn observe(&self) -> Link {
-        let link = self.target.deployment.path.clone();
+        let link = self.deployment.artifact.path.clone();
         self.deployer.blocking(move || Ok(symlinks::observe(&link))).await.unwrap_or_else(Link::Unmanaged)
     }
 
     async fn load(&self) -> Result<State, String> {
-        let target = Arc::clone(&self.target);
+        let artifact = Arc::clone(&self.deployment.artifact);
         let room = Arc::clone(&self.deployer.room);
         let known = self.releases.lock().take();
         let open = move || {
-            linked_release(&target.deployment.path)?;
+            linked_release(&artifact.path)?;
             let _held = known.filter(|releases| releases.is_current());
-            let releases = room.open(&target.deployment.path)?;
-            Ok((releases.load()?, releases.link_problem(&target), releases))
+            let releases = room.open(&artifact.path)?;
+            Ok((releases.load()?, releases.link_problem(&artifact), releases))
         };
         let opened = self.deployer.blocking(open).await;
         if let Ok((state, ..)) = &opened {
             self.deployer.note_releases(self.index, &state.releases);
         }
-        self.deployer.report_duplicates(self.index, self.target.name());
+        self.deployer.report_duplicates(self.index, self.deployment.name());
 
         let (state, problem, releases) = opened?;
         *self.releases.lock() = Some(releases);
@@ -276,10 +300,10 @@ impl Host for Worker {
         let latest = self.wanted().latest.and_then(|latest| latest.content);
         let is_repairable = base.as_ref().is_none_or(|base| [base.content, goal.content].map(Some).contains(&latest));
         let terms = Terms { reserve_bytes, is_repairable };
-        let unpack = move |releases: &Releases, target: &Target, room: &Room| {
+        let unpack = move |releases: &Releases, artifact: &Artifact, room: &Room| {
             // A crash may have left a partial release.
             releases.prune(None)?;
-            releases.unpack(&goal, base.as_ref(), target, room, terms)
+            releases.unpack(&goal, base.as_ref(), artifact, room, terms)
         };
         let unpacked = self.on_blobs(unpack).await?;
         Ok((unpacked.release.clone(), Arc::new(unpacked)))
@@ -288,19 +312,19 @@ impl Host for Worker {
     async fn revive(&self, goal: &Goal, release: &Release) -> Option<Arc<Unpacked>> {
         let goal = goal.clone();
         let release = release.clone();
-        self.on_disk(move |releases, target| Ok(releases.revive(&release, &goal, target))).await.ok()?.map(Arc::new)
+        self.on_disk(move |releases, artifact| Ok(releases.revive(&release, &goal, artifact))).await.ok()?.map(Arc::new)
     }
 
     async fn is_stale(&self, unpacked: &Arc<Unpacked>) -> bool {
         let unpacked = Arc::clone(unpacked);
-        self.on_disk(move |releases, target| Ok(releases.is_stale(&unpacked, target))).await.unwrap_or(true)
+        self.on_disk(move |releases, artifact| Ok(releases.is_stale(&unpacked, artifact))).await.unwrap_or(true)
     }
 
     async fn drift(&self, live: &Release, goal: Option<&Goal>) -> Result<Option<Drift>, String> {
         let live = live.clone();
         let goal = goal.cloned();
-        let compare = move |releases: &Releases, target: &Target, room: &Room| match goal {
-            Some(goal) => releases.drift(&live, &goal, target, room),
+        let compare = move |releases: &Releases, artifact: &Artifact, room: &Room| match goal {
+            Some(goal) => releases.drift(&live, &goal, artifact, room),
             None => Ok(releases.drift_by_metadata(&live)),
         };
         self.on_blobs(compare).await
@@ -309,9 +333,10 @@ impl Host for Worker {
     async fn repair(&self, sharer: Sharer) -> Repair {
         let Wanted { version, candidate, .. } = self.wanted();
         let sources: Vec<_> = version.into_iter().chain(candidate.and_then(Result::ok)).collect();
-        let repair = move |releases: &Releases, target: &Target, _: &Room| {
+        let repair = move |releases: &Releases, artifact: &Artifact, _: &Room| {
             let mut has_new_data = false;
-            let result = releases.repair(&sources, target, sharer, &mut has_new_data).map_err(|error| explain(&error));
+            let result =
+                releases.repair(&sources, artifact, sharer, &mut has_new_data).map_err(|error| explain(&error));
             Ok(Repair { has_new_data, result })
         };
         let failed = |message| Repair { has_new_data: false, result: Err(message) };
@@ -321,10 +346,10 @@ impl Host for Worker {
     }
 
     async fn review_processes(&self) {
-        if self.target.deployment.reload.is_some()
+        if self.deployment.program(Step::Reload).is_some()
             && let Ok(found) = self.on_disk(|releases, _| Ok(releases.describe_old_process())).await
         {
-            self.deployer.report_warning(&self.target, Warning::OldProcess, found);
+            self.deployer.report_warning(&self.deployment, Warning::OldProcess, found);
         }
     }
 
@@ -338,11 +363,11 @@ impl Host for Worker {
 
         match task {
             Task::AwaitOrphan => {
-                orphan::finish(&self.releases()?.command_marker(), self.target.deployment.timeout).await;
+                orphan::finish(&self.releases()?.command_marker(), self.deployment.timeout(Step::Reload)).await;
             }
             // Before the swap is reported, because a server may then grant a turn to the former definitions.
-            task @ Task::Swap(_) if self.target.source == Source::ConfigFrom => {
-                self.on_disk(move |releases, target| perform(task, releases, target)).await?;
+            task @ Task::Swap(_) if self.deployment.service.is_configuration() => {
+                self.on_disk(move |releases, artifact| perform(task, releases, artifact)).await?;
                 self.deployer.apply_configuration().await?;
             }
             Task::MakeRoom(RoomRequest { content, bytes, .. }) => {
@@ -351,48 +376,48 @@ impl Host for Worker {
             }
             Task::Prune(None) => self.tidy().await?,
             // It would cost a search for damage that no command can have done.
-            Task::Expose(_) if self.target.deployment.check.is_none() => {}
-            Task::Secure(_) | Task::Share(_) | Task::Inherit(_) if self.target.shared.is_empty() => {}
+            Task::Expose(_) if self.deployment.artifact.check.is_none() => {}
+            Task::Secure(_) | Task::Share(_) | Task::Inherit(_) if self.deployment.artifact.shared.is_empty() => {}
             task @ (Task::Secure(_) | Task::Swap(_)) => self.perform_and_review(task).await?,
-            task => return self.on_disk(move |releases, target| perform(task, releases, target)).await,
+            task => return self.on_disk(move |releases, artifact| perform(task, releases, artifact)).await,
         }
         Ok(())
     }
 
     async fn run(&self, step: Step, release: &Release, cancel: impl Future<Output = ()> + Send) -> Result<(), Fault> {
         let dir = || Ok(self.releases()?.dir(release));
-        let warn = |subject, text| self.deployer.report_warning(&self.target, subject, text);
-        let supervisor = Supervisor { target: &self.target, watch: &self.watch, warn: &warn };
+        let warn = |subject, text| self.deployer.report_warning(&self.deployment, subject, text);
+        let supervisor = Supervisor { deployment: &self.deployment, watch: &self.watch, warn: &warn };
         let limit = if supervisor.stops_units(step) { LONGEST_STOP } else { Duration::ZERO };
-        let command = self.run_as_defined(step, release, limit + self.target.deployment.timeout, cancel);
+        let command = self.run_as_defined(step, release, limit + self.deployment.timeout(step), cancel);
         supervisor.surround(step, dir, command.boxed()).boxed().await
     }
 
     async fn await_connections(&self, hurry: impl Future<Output = ()> + Send) {
-        let warn = |subject, text| self.deployer.report_warning(&self.target, subject, text);
-        Supervisor { target: &self.target, watch: &self.watch, warn: &warn }.await_connections(hurry).await;
+        let warn = |subject, text| self.deployer.report_warning(&self.deployment, subject, text);
+        Supervisor { deployment: &self.deployment, watch: &self.watch, warn: &warn }.await_connections(hurry).await;
     }
 }
 
-fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, target: &Target) -> Result<(), DeployError> {
+fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, artifact: &Artifact) -> Result<(), DeployError> {
     match task {
         Task::AwaitOrphan | Task::MakeRoom(_) => Ok(()),
         Task::Expose(release) => releases.expose(&release),
         Task::Inherit(former) => Ok(inherit(&shared_path(&former), &releases.shared_dir())?),
         Task::Delete => releases.delete_all(),
         Task::Save(state) => releases.save(&state),
-        Task::Secure(release) => releases.secure(&release, target),
-        Task::Share(release) => releases.share(&release, target, false),
+        Task::Secure(release) => releases.secure(&release, artifact),
+        Task::Share(release) => releases.share(&release, artifact, false),
         Task::Seal(unpacked) => {
-            releases.warn_about_unshared(&unpacked.release, target);
-            releases.share(&unpacked.release, target, true).and_then(|()| releases.seal(&unpacked, target))
+            releases.warn_about_unshared(&unpacked.release, artifact);
+            releases.share(&unpacked.release, artifact, true).and_then(|()| releases.seal(&unpacked, artifact))
         }
         Task::Unseed(release) => seeds::withdraw(&releases.dir(&release)),
         Task::KeepSeeds => releases.keep_seeds(),
         Task::Swap(Some(release)) => {
             // A full disk must not prevent a revert.
             drop(releases.expose(&release));
-            if target.keeps_times { releases.swap(&release) } else { releases.swap_with_new_times(&release) }
+            if artifact.keeps_times { releases.swap(&release) } else { releases.swap_with_new_times(&release) }
         }
         Task::Swap(None) => releases.unlink(),
         Task::Prune(prepared) => releases.prune(prepared.as_ref()),

@@ -1,79 +1,82 @@
-//! Tests how deployments are grouped into services and matched with the former ones.
+//! Tests how services are grouped, and matched with the former deployments.
 
 use std::time::Duration;
 
 use shared::wire::deployment::Attributes;
 
 use super::*;
-use crate::deploy::target::Service;
-use crate::deploy::{Deployment, Program};
+use crate::deploy::service::Program;
 
 fn program(text: &str) -> Option<Program> {
     (!text.is_empty()).then(|| Program { path: text.into(), args: Vec::new() })
 }
 
-fn table(name: &str, path: &str, reload: &str, drain: &str) -> Target {
-    let deployment = Deployment {
-        name: format!("ci/{name}").parse().unwrap(),
-        path: path.into(),
-        check: None,
-        reload: program(reload),
-        timeout: Duration::from_mins(1),
-        attributes: Attributes::default(),
-    };
-    Target { drain: program(drain), undrain: program(drain), ..deployment.into() }
+fn artifact(name: &str, path: &str) -> Artifact {
+    Artifact::new(format!("ci/{name}").parse().unwrap(), path.into())
 }
 
-fn describe(services: &[Vec<Arc<Target>>]) -> Vec<String> {
-    let member = |it: &Arc<Target>| {
-        format!("{}{}", it.deployment.path.display(), it.removal.map_or_default(|why| format!(":{why:?}")))
+fn with_commands(name: &str, path: &str, reload: &str, drain: &str) -> Arc<Service> {
+    let commands =
+        Service { reload: program(reload), drain: program(drain), undrain: program(drain), ..Service::default() };
+    Arc::new(commands.with_artifacts(vec![Arc::new(artifact(name, path))]))
+}
+
+fn plain(name: &str, path: &str) -> Arc<Service> {
+    with_commands(name, path, "", "")
+}
+
+fn known(services: &[Arc<Service>]) -> Vec<Deployment> {
+    deployments(services).collect()
+}
+
+fn describe(groups: &[Group]) -> Vec<String> {
+    let member = |it: Deployment| {
+        format!("{}{}", it.artifact.path.display(), it.removal().map_or_default(|why| format!(":{why:?}")))
     };
-    services.iter().map(|service| service.iter().map(member).collect::<Vec<_>>().join(" ")).collect()
+    groups.iter().map(|group| deployments(group).map(member).collect::<Vec<_>>().join(" ")).collect()
 }
 
 #[test]
-fn tables_with_the_same_reload_or_drain_form_one_service() {
+fn services_with_the_same_reload_or_drain_share_a_turn() {
     let defined = [
-        table("a", "/a", "restart", ""),
-        table("b", "/b", "other", "drain"),
-        table("c", "/c", "", ""),
-        table("d", "/d", "", ""),
-        table("e", "/e", "restart", "drain"),
+        with_commands("a", "/a", "restart", ""),
+        with_commands("b", "/b", "other", "drain"),
+        plain("c", "/c"),
+        plain("d", "/d"),
+        with_commands("e", "/e", "restart", "drain"),
     ];
-    assert_eq!(describe(&services(&[], &defined)), ["/c", "/d", "/a /b /e"]);
-}
-
-#[test]
-fn deployment_is_reloaded_after_the_names_in_its_after() {
-    let code = Target { after: vec!["ci/model".parse().unwrap()], ..table("code", "/code", "restart", "") };
-    let defined = [code, table("model", "/model", "restart", "")];
-    assert_eq!(describe(&services(&[], &defined)), ["/code /model"]);
-    assert!(defined[1].depth(&defined) < defined[0].depth(&defined));
+    assert_eq!(describe(&groups(&[], &defined)), ["/c", "/d", "/a /b /e"]);
 }
 
 #[test]
 fn ended_deployment_returns_only_to_move() {
-    let known = [Arc::new(Target { removal: Some(Removal::Ended), ..table("a", "/a", "", "") })];
-    assert_eq!(describe(&services(&known, &[])), [""; 0]);
-    assert_eq!(describe(&services(&known, &[table("a", "/a", "", "")])), ["/a"]);
-    assert_eq!(describe(&services(&known, &[table("other", "/a", "", "")])), ["/a"]);
-    assert_eq!(describe(&services(&known, &[table("a", "/moved", "", "")])), ["/moved /a:Moved"]);
+    let known = [known(&[plain("a", "/a")])[0].ended()];
+    assert_eq!(describe(&groups(&known, &[])), [""; 0]);
+    assert_eq!(describe(&groups(&known, &[plain("a", "/a")])), ["/a"]);
+    assert_eq!(describe(&groups(&known, &[plain("other", "/a")])), ["/a"]);
+    assert_eq!(describe(&groups(&known, &[plain("a", "/moved")])), ["/moved /a:Moved"]);
 }
 
 #[test]
 fn removed_service_includes_its_former_deployments() {
-    let service = Some(Service { name: "shop".to_owned(), policy: None, reload: None, stop: program("stop") });
-    let member = |name, path, removal| Target { service: service.clone(), removal, ..table(name, path, "", "") };
-    let known =
-        [member("a", "/a", None), member("b", "/b", Some(Removal::Ended)), table("c", "/c", "", "")].map(Arc::new);
-    let defined = [member("a", "/moved", Some(Removal::Stopped))];
-    assert_eq!(describe(&services(&known, &defined)), ["/moved:Stopped /a:Stopped /b:Stopped", "/c:Omitted"]);
+    let shop = |name, path, removal| {
+        Arc::new(Service {
+            name: Some("shop".to_owned()),
+            stop: program("stop"),
+            removal,
+            ..artifact(name, path).into()
+        })
+    };
+    let known = known(&[shop("a", "/a", None), shop("b", "/b", Some(Removal::Ended)), plain("c", "/c")]);
+    let defined = [shop("a", "/moved", Some(Removal::Stopped))];
+    assert_eq!(describe(&groups(&known, &defined)), ["/moved:Stopped /a:Stopped /b:Stopped", "/c:Omitted"]);
 }
 
 #[test]
 fn change_that_would_hide_files_has_an_obstacle() {
-    let sharing = |name, path| Target { shared: vec!["uploads".parse().unwrap()], ..table(name, path, "", "") };
-    let known = services(&[], &[sharing("a", "/x/a"), sharing("a", "/b")]).concat();
+    let sharing =
+        |name, path| Arc::new(Artifact { shared: vec!["uploads".parse().unwrap()], ..artifact(name, path) }.into());
+    let known = known(&[sharing("a", "/x/a"), sharing("a", "/b")]);
     for (defined, expected) in [
         ([sharing("a", "/x/a/live"), sharing("a", "/b")], Some("which overlaps /x/a/live")),
         ([sharing("a", "/x"), sharing("a", "/b")], Some("which overlaps /x")),
@@ -95,19 +98,25 @@ fn change_that_would_hide_files_has_an_obstacle() {
 
 #[test]
 fn former_deployments_stay_until_they_have_ended_and_planning_again_changes_nothing() {
-    let known = services(&[], &[table("a", "/a", "", ""), table("b", "/b", "", ""), table("c", "/c", "", "")]).concat();
-    let defined = [table("a", "/moved", "", ""), table("other", "/b", "", "")];
-    let planned = services(&known, &defined);
+    let defined = [plain("a", "/moved"), plain("other", "/b")];
+    let planned = groups(&known(&[plain("a", "/a"), plain("b", "/b"), plain("c", "/c")]), &defined);
     assert_eq!(describe(&planned), ["/moved /a:Moved", "/b:Replaced", "/c:Omitted"]);
-    assert_eq!(services(&planned.concat(), &defined), planned);
-    assert_eq!(describe(&services(&planned[0], &[table("a", "/a", "", "")])), ["/a /moved:Moved"]);
+    assert_eq!(groups(&known(&planned.concat()), &defined), planned);
+    assert_eq!(describe(&groups(&known(&planned[0]), &[plain("a", "/a")])), ["/a /moved:Moved"]);
 }
 
 #[test]
 fn undrain_outlives_its_removal_from_the_table() {
-    let known = services(&[], &[table("a", "/a", "", "drain")]).concat();
-    let planned = services(&known, &[table("a", "/a", "", "")]).concat();
+    let planned = groups(&known(&[with_commands("a", "/a", "", "drain")]), &[plain("a", "/a")]).concat();
     assert_eq!((&planned[0].drain, &planned[0].undrain), (&None, &program("drain")));
+}
+
+#[test]
+fn deployment_is_unchanged_when_its_service_gets_another_artifact() {
+    let one = plain("a", "/a");
+    let two = Arc::new(one.with_artifacts([&one.artifacts[..], &plain("b", "/b").artifacts].concat()));
+    assert_eq!(known(&[one])[0], known(&[two])[0]);
+    assert_ne!(known(&[plain("a", "/a")]), known(&[with_commands("a", "/a", "restart", "")]));
 }
 
 /// With another fingerprint, an upgrade would retry the versions that a machine has rejected.
@@ -115,5 +124,6 @@ fn undrain_outlives_its_removal_from_the_table() {
 fn fingerprint_is_that_of_grapevine_0_4_0() {
     let settings =
         serde_json::json!([[("restart", [""; 0]), ()], Duration::from_mins(1), Attributes::default(), []]).to_string();
-    assert_eq!(table("a", "/a", "restart", "").fingerprint(), blake3::hash(settings.as_bytes()).to_string());
+    let deployment = &known(&[with_commands("a", "/a", "restart", "")])[0];
+    assert_eq!(deployment.fingerprint(), blake3::hash(settings.as_bytes()).to_string());
 }

@@ -8,7 +8,7 @@ use tracing::warn;
 use crate::deploy::sequence::host::{Goal, Host, Wanted};
 use crate::deploy::sequence::member::Member;
 use crate::deploy::sequence::participation::{Participation, failure, headline, is_spent};
-use crate::deploy::target::Removal;
+use crate::deploy::service::Removal;
 
 /// Time for the server's confirmation after a soak.
 pub(super) const CONFIRMATION_MS: u64 = 10_000;
@@ -28,7 +28,7 @@ impl<H: Host> Member<H> {
         let has_spent_grant = self.participation.progress().is_some_and(is_spent)
             && self.seen.participant.is_open(self.participation.rollout());
         let has_tried = self.state.trial.is_some() || self.participation.last_attempt > 0 || has_spent_grant;
-        self.target.removal == Some(Removal::Moved) && !has_tried
+        self.removal() == Some(Removal::Moved) && !has_tried
     }
 
     pub(super) fn is_trying(&self) -> bool {
@@ -55,13 +55,13 @@ impl<H: Host> Member<H> {
     /// Returns that version if it has the candidate's content.
     pub(super) fn promotion(&self) -> Option<&Goal> {
         let content = self.state.trial.as_ref()?.release.content;
-        self.successor().filter(|goal| goal.content == content && self.target.removal.is_none())
+        self.successor().filter(|goal| goal.content == content && self.removal().is_none())
     }
 
     /// Returns the candidate that it may still try.
     pub(super) fn candidate(&self) -> Option<&Candidate> {
         let Participation { has_left, setback, .. } = &self.participation;
-        let may_try = !has_left && self.target.removal.is_none() && (setback.is_some() || !self.is_on_own_candidate());
+        let may_try = !has_left && self.removal().is_none() && (setback.is_some() || !self.is_on_own_candidate());
         self.seen.participant.candidate().filter(|it| {
             may_try && self.seen.participant.is_open(it.rollout) && it.rollout == self.participation.rollout()
         })
@@ -82,7 +82,7 @@ impl<H: Host> Member<H> {
 
     /// Gives up the rollout that the machine reports on. After an `expired` attempt, it may get another grant.
     pub(super) fn fail_trial(&mut self, reason: &str, expired: Option<u32>) {
-        warn!("[Deploy] leaving the candidate for {}: {}", self.target.name(), headline(reason));
+        warn!("[Deploy] leaving the candidate for {}: {}", self.name(), headline(reason));
         self.participation.has_left = expired.is_none();
         self.participation.last_attempt = expired.unwrap_or(self.participation.last_attempt);
         self.participation.setback = None;
@@ -102,7 +102,7 @@ impl<H: Host> Member<H> {
         if let Some(reason) = self.participation.setback.take() {
             self.fail_trial(&reason, None);
         } else if self.is_on_own_candidate() && !matches!(self.participation.progress(), Some(Progress::Failed(_))) {
-            warn!("[Deploy] leaving the candidate for {}: the rollout has ended", self.target.name());
+            warn!("[Deploy] leaving the candidate for {}: the rollout has ended", self.name());
             self.participation.has_left = true;
         }
     }

@@ -3,6 +3,7 @@
 //! The rounds that follow bring the service back. After a restart, a version repeats its steps from the swap, so its
 //! commands run at least once, and a trial that has not reached its reload's end reverts.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::Arc;
 
@@ -12,13 +13,16 @@ use grapevine_control::wire::slot::{Made, Proof};
 use grapevine_tree::unpack::links::Sharer;
 use shared::wire::deployment::{DeploymentState, Release};
 
+use crate::deploy::conflicts::Order;
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::attempts::Retry;
 use crate::deploy::sequence::check::Check;
+use crate::deploy::sequence::failure::{Failure, Subject};
 use crate::deploy::sequence::host::{Fault, Goal, Host, Link, Prepared, Task};
 use crate::deploy::sequence::member::Member;
-use crate::deploy::sequence::planner::{Duty, Found, Id, Move, Permit};
-use crate::deploy::target::{Source, Target};
+use crate::deploy::sequence::planner::blame::Blame;
+use crate::deploy::sequence::planner::{Action, Found, Id, Move, Permit};
+use crate::deploy::service::Artifact;
 use crate::hook::Step;
 
 /// Number of restarts in a row after which a reload is taken to be their cause.
@@ -42,10 +46,10 @@ impl<H: Host> Sequence<H> {
         self.sort_by_after(&mut moves, |it| it.id);
         self.checks.iter_mut().for_each(Check::restart);
         let before: Vec<_> = self.members.iter().map(|member| member.activity).collect();
-        for &part @ Move { id, duty } in &moves {
-            let is_forward = duty.is_none() || (duty == Some(Duty::Reload) && self[id].unproven().is_some());
+        for &part @ Move { id, action } in &moves {
+            let is_forward = part.is_deploy() || (action == Action::Reload && self[id].unproven().is_some());
             self[id].activity = if is_forward { Activity::Activating } else { Activity::Reverting };
-            self[id].work = self.work_of(part);
+            self[id].work = self.facts().work_of(part);
         }
         self.commit().await;
 
@@ -56,26 +60,27 @@ impl<H: Host> Sequence<H> {
             }
         }
         if let Err(Stop::Failed(culprit, message)) = result {
-            for Move { id, duty } in moves.into_iter().filter(|it| culprit.is_none_or(|id| id == it.id)) {
-                match duty {
-                    Some(_) => self.retry_duty(id, message.clone()),
-                    None => self.fail_want(id, self.is_granted(id), message.clone()),
+            for Move { id, action } in moves.into_iter().filter(|it| culprit.is_none_or(|id| id == it.id)) {
+                if action == Action::Deploy {
+                    self.fail_want(id, self.facts().is_granted(id), message.clone());
+                } else {
+                    self.retry_duty(id, message.clone());
                 }
             }
         }
     }
 
     fn sort_by_after<T>(&self, items: &mut [T], id: impl Fn(&T) -> Id) {
-        let targets: Vec<_> = items.iter().map(|it| Target::clone(&self[id(it)].target)).collect();
-        items.sort_by_cached_key(|it| self[id(it)].target.depth(&targets));
+        let order = Order::of(items.iter().map(|it| self[id(it)].artifact()));
+        items.sort_by_cached_key(|it| order.depth(self[id(it)].artifact()));
     }
 
     async fn take_steps(&mut self, permit: Permit, moves: &[Move]) -> Result<(), Stop> {
-        let new = || moves.iter().filter(|it| it.duty.is_none()).map(|it| it.id);
+        let new = || moves.iter().filter(|it| it.is_deploy()).map(|it| it.id);
         // Such a check may read the other name through its symlink.
         let checks_late = |id: &Id| {
-            let Target { deployment, after, .. } = &*self[*id].target;
-            deployment.check.is_some() && new().any(|other| after.contains(self[other].target.name()))
+            let Artifact { check, after, .. } = self[*id].artifact();
+            check.is_some() && after.iter().any(|name| new().any(|other| self[other].name() == name))
         };
         let (late, early): (Vec<_>, Vec<_>) = new().partition(checks_late);
         for id in new() {
@@ -89,7 +94,7 @@ impl<H: Host> Sequence<H> {
         }
 
         let soak_ms = if permit == Permit::Incomplete { 0 } else { self.take_out(permit, moves).await? };
-        if let [Move { id, duty: Some(Duty::Stop) }] = *moves {
+        if let [Move { id, action: Action::Stop }] = *moves {
             return self.stop(id).await.map_err(of(id));
         }
         if new().any(|id| self.is_obsolete(id)) {
@@ -99,7 +104,7 @@ impl<H: Host> Sequence<H> {
             self[id].seal().await.map_err(of(id))?;
         }
 
-        let unstarted = late.iter().filter(|id| !self.has_started(**id) && self[**id].unproven().is_some());
+        let unstarted = late.iter().filter(|id| !self.facts().has_program_run(**id) && self[**id].unproven().is_some());
         let unstarted: Vec<_> = unstarted.map(|id| (*id, self[*id].checkpoint())).collect();
         self.save_intent(moves).await?;
         let swapped = self.swap_all(moves, &late).await;
@@ -114,7 +119,8 @@ impl<H: Host> Sequence<H> {
         swapped.inspect_err(|_| self.abandon())?;
         if permit != Permit::Incomplete {
             // An earlier version that is still unproven keeps its soak.
-            let has_others = self.ids().any(|id| self[id].unproven().is_some() && new().all(|it| it != id));
+            let has_others = self.ids().filter(|id| self[*id].unproven().is_some()).count()
+                > new().filter(|id| self[*id].unproven().is_some()).count();
             self.state.soak_ms = soak_ms.max(if has_others { self.state.soak_ms } else { 0 });
             self.state.is_first = matches!(permit, Permit::Turn { soak_ms: Some(_) });
             self.reload(moves).await;
@@ -126,7 +132,7 @@ impl<H: Host> Sequence<H> {
     fn is_obsolete(&self, id: Id) -> bool {
         let member = &self[id];
         let now = member.host.wanted();
-        let is_wanted = if self.is_granted(id) {
+        let is_wanted = if self.facts().is_granted(id) {
             now.latest == member.seen.latest && now.participant.is_open(member.participation.rollout())
         } else {
             let label = |goal: &Goal| (Arc::clone(&goal.update), goal.publisher.clone());
@@ -151,7 +157,7 @@ impl<H: Host> Sequence<H> {
     async fn inherit(&self, id: Id) -> Result<(), String> {
         for other in self.other_paths(id).collect::<Vec<_>>() {
             self[other].secure().await?;
-            self[id].host.perform(Task::Inherit(self[other].target.deployment.path.clone())).await?;
+            self[id].host.perform(Task::Inherit(self[other].artifact().path.clone())).await?;
         }
         Ok(())
     }
@@ -194,18 +200,19 @@ impl<H: Host> Sequence<H> {
         let before = self.state.clone();
         let soak_ms = self.take_slot(permit, moves);
         let is_failing = |id: Id| self[self[id].check].health > Health::Unknown || self[id].reload_failure.is_some();
-        let is_part = |id: &Id| moves.iter().any(|it| it.id == *id) || (self.is_changing(*id) && !is_failing(*id));
+        let unfinished = self.ids().filter(|id| self.is_changing(*id) && !is_failing(*id));
+        let facts = self.facts();
         // A drain that needs the service must not keep a failed release in place.
         let has_users =
-            moves.iter().all(|it| self.has_started(it.id) && !is_failing(it.id) && !self[it.id].must_revert());
-        self.state.names = self.ids().filter(is_part).map(|id| self[id].key).collect();
+            moves.iter().all(|it| facts.has_program_run(it.id) && !is_failing(it.id) && !self[it.id].must_revert());
+        self.state.names = moves.iter().map(|it| it.id).chain(unfinished).map(|id| self[id].key).collect();
         let must_drain = self.has_drain() && before.phase != Phase::Drained;
         self.state.phase = if must_drain { Phase::Draining } else { before.phase.min(Phase::Undrained) };
         self.choose_checks();
 
         if (must_drain || self.state.slot != before.slot)
             && let Err(message) = self.save().await
-            && moves.iter().all(|it| it.duty.is_none())
+            && moves.iter().all(|it| it.is_deploy())
         {
             self.state = before;
             return Err(Stop::Failed(None, message));
@@ -228,31 +235,32 @@ impl<H: Host> Sequence<H> {
     /// Makes the releases of `moves` the current ones. A full disk prevents a new release, but no revert.
     async fn save_intent(&mut self, moves: &[Move]) -> Result<(), Stop> {
         let before: Vec<_> = self.members.iter().map(Member::checkpoint).collect();
-        let is_paced = self.is_paced();
+        let is_paced = self.facts().is_paced();
         self.drop_tied_bases(moves);
-        for &part @ Move { id, duty } in moves {
-            let trial = if duty.is_none() { self.trial_of(id) } else { None };
+        for &part @ Move { id, action } in moves {
+            let trial = if part.is_deploy() { self.trial_of(id) } else { None };
             if trial.is_none() {
-                self[id].state.made = is_paced.then(|| Made { change: self.describe(part), proof: Proof::None });
+                self[id].state.made =
+                    is_paced.then(|| Made { change: self.facts().describe(part), proof: Proof::None });
             }
             if self[id].current().is_none() {
-                self[id].stays_linked = !self.works_without(id);
+                self[id].stays_linked = !self.facts().works_without(id);
             }
-            match duty {
-                None => self[id].advance(trial),
-                Some(Duty::Revert | Duty::Withdraw) if self[id].base().is_none() => self.choose_reloader(id),
-                Some(Duty::Revert | Duty::Withdraw) => {
+            match action {
+                Action::Deploy => self[id].advance(trial),
+                Action::Revert | Action::Withdraw if self[id].base().is_none() => self.choose_reloader(id),
+                Action::Revert | Action::Withdraw => {
                     let linked = self[id].linked().cloned();
                     self[id].retreat(linked).await;
                 }
-                Some(Duty::Reload | Duty::Stop) => self[id].repeat(),
+                Action::Reload | Action::Stop => self[id].repeat(),
             }
             self[id].note_restart();
         }
-        moves.iter().filter(|it| it.duty.is_none()).for_each(|it| self.note_partners(it.id));
+        moves.iter().filter(|it| it.is_deploy()).for_each(|it| self.note_partners(it.id));
 
         if let Err(message) = self.save().await
-            && let Some(new) = moves.iter().find(|it| it.duty.is_none())
+            && let Some(new) = moves.iter().find(|it| it.is_deploy())
         {
             self.members.iter_mut().zip(before).for_each(|(member, before)| member.restore(before));
             return Err(Stop::Failed(Some(new.id), message));
@@ -268,18 +276,18 @@ impl<H: Host> Sequence<H> {
         if let Some(other) = reloader {
             self[other].repeat();
             self[other].activity = self[other].activity.max(Activity::Reverting);
-            self.state.names.push(self[other].key);
+            self.state.names.insert(self[other].key);
         }
     }
 
     async fn swap_all(&mut self, moves: &[Move], late: &[Id]) -> Result<(), Stop> {
-        for &Move { id, duty } in moves {
+        for &Move { id, action } in moves {
             if late.contains(&id) {
                 self.publish();
                 match self.check(id).await {
                     // Each further attempt would drain the machine again.
-                    Err(Stop::Failed(_, message)) if self.has_started(id) => {
-                        self.reject(id, &message);
+                    Err(Stop::Failed(_, message)) if self.facts().has_program_run(id) => {
+                        self.failures.push_back(Failure::of_release(id, &message));
                         return Err(Stop::Obsolete);
                     }
                     checked => checked?,
@@ -288,8 +296,8 @@ impl<H: Host> Sequence<H> {
             }
 
             let leaves_live = self[id].is_linked_to_live();
-            self[id].swap(duty.is_some()).await.map_err(of(id))?;
-            if duty.is_none() {
+            self[id].swap(action != Action::Deploy).await.map_err(of(id))?;
+            if action == Action::Deploy {
                 if leaves_live {
                     self[id].state.replaced = None;
                 }
@@ -302,11 +310,12 @@ impl<H: Host> Sequence<H> {
     /// Runs the service's `reload` once, after that of each deployment which has its own, such as a unit file.
     async fn reload(&mut self, moves: &[Move]) {
         // At a first start, the other names have only been linked.
-        let is_touched = |id: Id| self.is_changing(id) || moves.iter().any(|it| self[it.id].check == self[id].check);
+        let services: BTreeSet<_> = moves.iter().map(|it| self[it.id].check).collect();
+        let is_touched = |id: Id| self.is_changing(id) || services.contains(&self[id].check);
         let mut due: Vec<_> =
             self.ids().filter(|id| self[*id].state.must_reload && self[*id].is_in_use() && is_touched(*id)).collect();
         self.sort_by_after(&mut due, |id| *id);
-        due.sort_by_key(|id| self[*id].target.inherits_reload());
+        due.sort_by_key(|id| self[*id].deployment.inherits_reload());
         for check in self.checks.iter_mut().filter(|check| check.decides) {
             check.health = Health::Unknown;
             check.error = None;
@@ -315,24 +324,27 @@ impl<H: Host> Sequence<H> {
 
         // Again, because the service has kept running at the path that it leaves.
         for id in self.ids() {
-            if due.contains(&id) && !self.is_superseded(id) {
+            if due.contains(&id) && !self.facts().is_superseded(id) {
                 drop(self.inherit(id).await);
-            } else if self[id].target.removal.is_some() && self[id].is_in_use() {
+            } else if self[id].removal().is_some() && self[id].is_in_use() {
                 drop(self[id].secure().await);
             }
         }
 
         let mut has_failed = false;
-        while let Some(&first) = due.iter().find(|id| !self.is_superseded(**id)).or(due.first()) {
-            let is_shared = |id: Id| self[id].target.inherits_reload() && self[first].target.inherits_reload();
+        while let Some(&first) = due.iter().find(|id| !self.facts().is_superseded(**id)).or(due.first()) {
+            let is_shared = |id: Id| self[id].deployment.inherits_reload() && self[first].deployment.inherits_reload();
             let is_covered = |id: &mut Id| {
-                *id == first || (self[*id].check == self[first].check && (is_shared(*id) || self.is_superseded(*id)))
+                *id == first
+                    || (self[*id].check == self[first].check && (is_shared(*id) || self.facts().is_superseded(*id)))
             };
             let covered: Vec<_> = due.extract_if(.., is_covered).collect();
             let Err(fault) = self.run_reload(first, &covered).await else { continue };
 
             let is_new = |id: Id| self[id].is_on_probation() || (self[id].soak_ms().is_none() && self[id].is_trying());
-            if self.sharing_check(first).any(is_new) && self.reject_blamed(self[first].check, &fault.message) {
+            let check = self[first].check;
+            if self.sharing_check(first).any(is_new) && self.facts().blame(check, true) != Blame::Nobody {
+                self.failures.push_back(Failure { subject: Subject::Reload(check), fault });
                 return self.is_starting = true;
             }
             for id in covered {
@@ -346,7 +358,7 @@ impl<H: Host> Sequence<H> {
         self.begin_start();
         if has_failed {
             self.checks.iter_mut().for_each(|check| check.patience_ms = 0);
-            self.give_up();
+            self.is_hopeless = true;
         }
     }
 
@@ -358,8 +370,8 @@ impl<H: Host> Sequence<H> {
         }
 
         // A command that is given the former path would lead the service back to it.
-        let runner = if self[first].target.inherits_reload() || self.is_superseded(first) {
-            self.runner(first, Step::Reload)
+        let runner = if self[first].deployment.inherits_reload() || self.facts().is_superseded(first) {
+            self.facts().runner(first, Step::Reload)
         } else {
             first
         };
@@ -461,7 +473,7 @@ impl<H: Host> Member<H> {
         drop(self.secure().await);
         // If the symlink could not be moved away, it cannot be moved back either. A fleet configuration applies with its swap.
         let is_in_place =
-            release.as_ref().is_some_and(|it| self.link.leads_to(it)) && self.target.source != Source::ConfigFrom;
+            release.as_ref().is_some_and(|it| self.link.leads_to(it)) && !self.service().is_configuration();
         let swapped = if is_in_place { Ok(()) } else { self.host.perform(Task::Swap(release.clone())).await };
         self.link = self.host.observe().await;
         swapped?;

@@ -1,4 +1,4 @@
-//! The state of one health check. A declared service has one, and each table has its own.
+//! The state of one health check. Each service has one.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use crate::deploy::sequence::planner::{Found, Id};
 /// The previous pass stops counting when a check has run for this long, and for twice as long as the previous one.
 const OVERDUE_MS: u64 = 5000;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CheckId(pub(super) usize);
 
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ pub(crate) struct Check {
     pub(super) found: Found,
     /// Why the latest run has failed, even if that does not count yet.
     pub(super) error: Option<String>,
-    /// Whether the current change depends on it. An untouched table that was already failing decides nothing.
+    /// Whether the current change depends on it. An untouched service that was already failing decides nothing.
     pub(super) decides: bool,
     /// Until when a failure is only a reason to check again.
     pub(super) patience_ms: u64,

@@ -24,7 +24,7 @@ impl<H: Host> Sequence<H> {
     ///
     /// Suppose that a machine waits five minutes for them before a routine change. A `rollback --now` must not wait behind that.
     async fn haste(&self, moves: &[Move]) {
-        if self.checks.iter().any(|check| check.is_hung) || moves.iter().any(|part| self.is_urgent(*part)) {
+        if self.checks.iter().any(|check| check.is_hung) || moves.iter().any(|part| self.facts().is_urgent(*part)) {
             return;
         }
         if moves.is_empty() {
@@ -33,8 +33,8 @@ impl<H: Host> Sequence<H> {
 
         let first = &self[Id(0)];
         let is_own = |urgent: &Urgent| match urgent {
-            Urgent::Version(name, _) | Urgent::Abort(name, _) => self.members.iter().any(|it| it.key == *name),
-            Urgent::Restart(service, _) => self.members.iter().any(|it| it.target.service_name() == Some(service)),
+            Urgent::Version(name, _) | Urgent::Abort(name, _) => self.by_name.contains_key(name),
+            Urgent::Restart(service, _) => self.members.iter().any(|it| it.service().name.as_deref() == Some(service)),
         };
         loop {
             let Wanted { revision, orders, .. } = first.host.wanted();
@@ -49,15 +49,15 @@ impl<H: Host> Sequence<H> {
     async fn run_all(&self, step: Step) -> Result<Vec<Id>, Fault> {
         // The `undrain` of a former definition is only for a drain that it has left behind.
         let has_drain = self.has_drain();
-        let owners = self.ids().filter(|id| self[*id].target.drain.is_some() || !has_drain);
-        let mut runners: Vec<_> = owners.map(|id| (id, self.runner(id, step))).collect();
+        let owners = self.ids().filter(|id| self[*id].service().drain.is_some() || !has_drain);
+        let mut runners: Vec<_> = owners.map(|id| (id, self.facts().runner(id, step))).collect();
         runners.sort_by_key(|(id, runner)| (self[*runner].linked().is_none(), !self.is_changing(*id)));
 
         let mut done = Vec::new();
         let mut ran = Vec::new();
         for (_, runner) in runners {
             let member = &self[runner];
-            if let Some((program, release)) = member.target.program(step).zip(member.workplace())
+            if let Some((program, release)) = member.deployment.program(step).zip(member.workplace())
                 && !done.contains(&program)
             {
                 member.host.run(step, release, pending()).await?;
@@ -84,11 +84,12 @@ impl<H: Host> Sequence<H> {
             self.begin_start();
         }
 
-        for (check, runner) in self.deciding_checks() {
+        let deciding = self.facts().deciding_checks().to_vec();
+        for (check, runner) in deciding {
             if let Err(fault) = result.clone() {
                 self[check].found = Found::Failure;
                 self.note_failure(check, Fault { headline: format!("undrain: {}", fault.headline), ..fault });
-            } else if self[runner].target.ready.is_some() {
+            } else if self[runner].service().ready.is_some() {
                 let latest_ms = self[check].latest_ms;
                 self[check].restart();
                 self[check].latest_ms = if is_first { None } else { latest_ms };
@@ -99,7 +100,7 @@ impl<H: Host> Sequence<H> {
 
     pub(super) fn warn_if_drained(&self) {
         if self.is_drained() && !self.state.maintenance.is_active() && self[Id(0)].seen.is_stopping {
-            warn!("[Deploy] {} stays drained, because its health check has not passed", self[Id(0)].target.name());
+            warn!("[Deploy] {} stays drained, because its health check has not passed", self[Id(0)].name());
         }
     }
 }

@@ -1,5 +1,6 @@
-//! The inputs and outputs of each deployment in a service's sequence.
+//! The inputs and outputs of a sequence, and of each of its deployments.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use base64::prelude::BASE64_STANDARD;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::rollout::participant::{Orders, Participant};
 use grapevine_control::wire::deploy_report::{Activity, Content, Health};
-use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::deploy_state::{GroupRecord, State};
 use grapevine_control::wire::deploy_status::LiveRelease;
 use grapevine_control::wire::slot::ServiceReport;
 use grapevine_control::wire::trial::TrialReport;
@@ -25,8 +26,25 @@ use shared::wire::update::FileUpdate;
 
 use crate::hook::Step;
 
+/// A whole group's access to the machine.
+pub trait GroupHost: Debug + Send + Sync + 'static {
+    /// Returns a number above all that this machine has used for claims, also before a restart.
+    fn next_claim(&self) -> u64;
+    /// Reports the group, once any state has been read, and then each deployment. May repeat the previous reports.
+    fn report(&self, group: Option<ServiceReport>, deployments: Vec<Report>);
+    /// Returns the stored states of the groups that have had any of `paths`.
+    fn load(&self, paths: &BTreeSet<PathBuf>) -> impl Future<Output = Vec<GroupRecord>> + Send;
+    /// Replaces what is stored for `paths`.
+    fn save(
+        &self,
+        paths: &BTreeSet<PathBuf>,
+        record: Option<GroupRecord>,
+    ) -> impl Future<Output = Result<(), String>> + Send;
+}
+
 /// One deployment's access to the machine. An error is a message for the operator.
 pub trait Host: Send + Sync + 'static {
+    type Group: GroupHost;
     /// The host's record of a release, from its unpacking until it is live.
     type Unpacked: Debug + Clone + Send + Sync;
 
@@ -35,12 +53,6 @@ pub trait Host: Send + Sync + 'static {
     fn wanted(&self) -> Wanted;
     /// Completes at `until_ms`, or once [`Wanted::revision`] differs from `revision`.
     fn changed(&self, revision: u64, until_ms: u64) -> impl Future<Output = ()> + Send;
-    /// Returns a number above all that this machine has used for claims, also before a restart.
-    fn next_claim(&self) -> u64;
-    /// May repeat the previous report.
-    fn report(&self, report: Report);
-    /// Reports the whole service that the deployment belongs to. May repeat the previous report.
-    fn report_service(&self, report: ServiceReport);
     fn observe(&self) -> impl Future<Output = Link> + Send;
     fn load(&self) -> impl Future<Output = Result<State, String>> + Send;
     /// Creates a release in place of any prepared one, and changes nothing that the service can see. `base` supplies the unchanged files.
@@ -255,6 +267,10 @@ pub struct Report {
     pub missing: Vec<QualifiedName>,
     /// Whether any deployment of the service has had a release that works.
     pub has_started: bool,
+    /// Whether that is so for any service with the same `reload`.
+    pub has_program_run: bool,
+    /// Whether the service has a release of every name, or has had, so that it can try a candidate.
+    pub is_complete: bool,
     /// Whether the symlink has moved, and the reload has yet to finish.
     pub is_reloading: bool,
     pub is_drained: bool,

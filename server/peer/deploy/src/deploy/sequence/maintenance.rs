@@ -19,7 +19,11 @@ impl<H: Host> Sequence<H> {
     ///
     /// A drain that follows a missed undrain is stored only once the earlier drain has ended, so that a crash cannot join them.
     pub(super) fn remember_drain(&mut self) {
-        let mark = if self.has_missed_undrain() { self.drain_mark() } else { self.latest_drain_mark() };
+        let mark = if self.facts().has_missed_undrain() {
+            self.facts().drain_mark()
+        } else {
+            self.facts().latest_drain_mark()
+        };
         for member in self.members.iter_mut().filter(|member| member.is_usable()) {
             member.state.drain = (mark != HoldMark::default()).then_some(mark);
         }
@@ -61,7 +65,7 @@ impl<H: Host> Sequence<H> {
             result = self.drain_for(&[]).await.map_err(|fault| fault.headline);
         }
 
-        let name = self[Id(0)].target.name();
+        let name = self[Id(0)].name();
         if let Err(message) = result {
             warn!("[Deploy] failed to drain {name}: {message}");
             self.draining = self.draining.next(message, &OUTAGE_BACKOFF, self.now_ms(), &mut self.rng);

@@ -1,8 +1,9 @@
-//! One deployment in a service's sequence, with its releases.
+//! One deployment in a sequence, with its releases.
 
 use std::sync::Arc;
 
 use futures_util::future::select_all;
+use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{Rejection, State};
 use grapevine_control::wire::slot::Proof;
@@ -12,21 +13,31 @@ use shared::wire::deployment::{DeploymentState, Release};
 use shared::wire::status::NameKey;
 use tracing::{info, warn};
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::sequence::attempts::{Attempts, DRIFT_INTERVAL_MS, Retry};
 use crate::deploy::sequence::check::CheckId;
 use crate::deploy::sequence::digest::identity;
 use crate::deploy::sequence::host::{Goal, Host, Link, Prepared, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::participation::{Participation, headline};
-use crate::deploy::sequence::planner::Duty;
-use crate::deploy::target::{Removal, Target};
+use crate::deploy::sequence::planner::{Action, Id};
+use crate::deploy::service::{Artifact, Removal, Service};
+
+/// An inspection can stay due for a whole change, whose many rounds must not each read every state file.
+const REREAD_MS: u64 = 500;
 
 #[derive(Debug)]
 pub struct Member<H: Host> {
     pub(super) host: Arc<H>,
-    pub(super) target: Arc<Target>,
+    pub(super) deployment: Deployment,
     pub(super) key: NameKey,
     pub(super) check: CheckId,
+    /// The first deployment that has the same `reload`.
+    pub(super) reloader: Id,
+    /// The deployments of its name at the former or the new path.
+    pub(super) other_paths: Vec<Id>,
+    pub(super) fingerprint: String,
     pub(super) health_fingerprint: String,
+    pub(super) budget_ms: u64,
     pub(super) life: Life,
     /// The inputs that the current round began with.
     pub(super) seen: Wanted,
@@ -35,12 +46,14 @@ pub struct Member<H: Host> {
     pub(super) saved: State,
     /// The result of the latest reading of the state.
     pub(super) loaded: Result<(), String>,
+    /// Before this time, only a new input makes it read the disk again.
+    reread_ms: u64,
     pub(super) link: Link,
     pub(super) activity: Activity,
     /// The purpose of its latest change.
     pub(super) work: Work,
-    /// Why it must leave its current release: [`Duty::Revert`] or [`Duty::Withdraw`].
-    leaving: Option<Duty>,
+    /// Why it must leave its current release: [`Action::Revert`] or [`Action::Withdraw`].
+    leaving: Option<Action>,
     /// Whether its first release stays linked if it fails, because the service does not work without it either.
     pub(super) stays_linked: bool,
     /// The attempts to do its duty.
@@ -64,7 +77,7 @@ pub struct Member<H: Host> {
 #[derive(Debug)]
 pub(super) struct Checkpoint {
     state: State,
-    leaving: Option<Duty>,
+    leaving: Option<Action>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,18 +92,23 @@ pub(super) enum Life {
 
 impl<H: Host> Member<H> {
     /// `former` is its last report in an earlier sequence of this process.
-    pub fn new(host: H, target: Arc<Target>, former: Option<Report>) -> Self {
+    pub fn new(host: H, deployment: Deployment, former: Option<Report>) -> Self {
         Self {
             host: Arc::new(host),
-            key: target.name().key(),
+            key: deployment.name().key(),
             check: CheckId::default(),
-            health_fingerprint: target.health_fingerprint(),
-            target,
+            reloader: Id::default(),
+            other_paths: Vec::new(),
+            fingerprint: deployment.fingerprint(),
+            health_fingerprint: deployment.health_fingerprint(),
+            budget_ms: deployment.budget_ms(),
+            deployment,
             life: if former.is_some() { Life::Redefined } else { Life::Booting },
             seen: Wanted::default(),
             state: State::default(),
             saved: State::default(),
             loaded: Ok(()),
+            reread_ms: 0,
             link: Link::default(),
             activity: Activity::Idle,
             work: Work::default(),
@@ -109,27 +127,48 @@ impl<H: Host> Member<H> {
         }
     }
 
+    pub(super) fn service(&self) -> &Service {
+        &self.deployment.service
+    }
+
+    pub(super) fn artifact(&self) -> &Artifact {
+        &self.deployment.artifact
+    }
+
+    pub(super) fn name(&self) -> &QualifiedName {
+        self.deployment.name()
+    }
+
+    pub(super) fn removal(&self) -> Option<Removal> {
+        self.deployment.removal()
+    }
+
+    /// Returns whether its state has been read, and the sequence has yet to continue from it.
+    pub(super) fn is_unrecovered(&self) -> bool {
+        matches!(self.life, Life::Booting | Life::Redefined) && self.loaded.is_ok()
+    }
+
     /// Returns whether its state has been read, and it has not ended.
     pub(super) fn is_usable(&self) -> bool {
         self.life == Life::Running && self.loaded.is_ok()
     }
 
-    pub(super) fn leaving(&self) -> Option<Duty> {
+    pub(super) fn leaving(&self) -> Option<Action> {
         self.leaving
     }
 
     pub(super) fn must_revert(&self) -> bool {
-        self.leaving == Some(Duty::Revert)
+        self.leaving == Some(Action::Revert)
     }
 
     /// Notes that the current release has failed, or is part of a revision that cannot be completed.
     pub(super) fn mark_for_revert(&mut self) {
-        self.leaving = Some(Duty::Revert);
+        self.leaving = Some(Action::Revert);
     }
 
     /// Notes that the current release is no longer wanted. One that has failed must still be reverted.
     pub(super) fn mark_for_withdrawal(&mut self) {
-        self.leaving.get_or_insert(Duty::Withdraw);
+        self.leaving.get_or_insert(Action::Withdraw);
     }
 
     /// Notes that the marked release has been left, replaced or accepted.
@@ -153,7 +192,7 @@ impl<H: Host> Member<H> {
 
     /// Returns whether the releases are those of another name that had this path.
     pub(super) fn has_other_name(&self) -> bool {
-        self.state.name.as_ref().is_some_and(|name| *name != self.target.name().to_string())
+        self.state.name.as_ref().is_some_and(|name| *name != self.name().to_string())
     }
 
     pub(super) async fn prune(&mut self) {
@@ -230,7 +269,7 @@ impl<H: Host> Member<H> {
     }
 
     pub(super) fn has_content(&self, release: &Release, goal: &Goal) -> bool {
-        (release.content, release.attributes) == (goal.content, self.target.deployment.attributes)
+        (release.content, release.attributes) == (goal.content, self.artifact().attributes)
     }
 
     pub(super) fn is_live(&self, release: &Release) -> bool {
@@ -261,7 +300,7 @@ impl<H: Host> Member<H> {
 
     /// Returns a release's part in the digest of a revision. A former path has none, or its end would lift all rejections.
     pub(super) fn identity(&self, release: Option<&Release>) -> u64 {
-        if self.target.removal == Some(Removal::Moved) { 0 } else { release.map_or(0, identity) }
+        if self.removal() == Some(Removal::Moved) { 0 } else { release.map_or(0, identity) }
     }
 
     pub(super) fn linked(&self) -> Option<&Release> {
@@ -287,7 +326,7 @@ impl<H: Host> Member<H> {
     /// Returns the release that its commands run in.
     pub(super) fn workplace(&self) -> Option<&Release> {
         // A service that is to be stopped may still run a release that has been unlinked.
-        let is_stopping = self.target.removal == Some(Removal::Stopped);
+        let is_stopping = self.removal() == Some(Removal::Stopped);
         let unlinked = if is_stopping { &self.state.releases.previous } else { &self.discarded };
         self.linked().or(self.current()).or(self.prepared.as_ref().map(|it| &it.release)).or(unlinked.as_ref())
     }
@@ -316,12 +355,12 @@ impl<H: Host> Member<H> {
         let of_trial = self.state.failed_trial.iter().filter(|trial| trial.content == goal.content);
         self.state.rejected.iter().chain(of_trial.map(|trial| &trial.rejection)).find(|rejection| {
             (&rejection.file, rejection.version) == (&goal.update.file, goal.update.version)
-                && rejection.configuration == self.target.fingerprint()
+                && rejection.configuration == self.fingerprint
         })
     }
 
     pub(super) fn log_rejection(&self, Rejection { version, message, .. }: &Rejection) {
-        warn!("[Deploy] {} v{version} failed: {}; waiting for a push", self.target.name(), headline(message));
+        warn!("[Deploy] {} v{version} failed: {}; waiting for a push", self.name(), headline(message));
     }
 
     /// Returns whether it has a version that it would revert if that failed.
@@ -339,6 +378,17 @@ impl<H: Host> Member<H> {
         }
     }
 
+    /// Reads the inputs, and the disk if they are new or the live release is due for an inspection.
+    pub(super) async fn refresh(&mut self, now_ms: u64) {
+        let mut wanted = self.wanted();
+        if wanted.revision != self.seen.revision || now_ms >= self.attempts.inspection_ms.max(self.reread_ms) {
+            self.reread_ms = now_ms + REREAD_MS;
+            self.read().await;
+            wanted = self.wanted();
+        }
+        self.seen = wanted;
+    }
+
     pub(super) async fn read(&mut self) {
         let link = self.host.observe().await;
         if std::mem::replace(&mut self.link, link) != self.link {
@@ -353,8 +403,7 @@ impl<H: Host> Member<H> {
     }
 
     pub(super) fn log_live(&self, release: &Release) {
-        let deployment = &self.target.deployment;
-        info!("[Deploy] {} v{} is live at {}", deployment.name, release.version, deployment.path.display());
+        info!("[Deploy] {} v{} is live at {}", self.name(), release.version, self.artifact().path.display());
     }
 }
 

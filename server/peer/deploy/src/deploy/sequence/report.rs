@@ -1,4 +1,4 @@
-//! Describes the service and each of its deployments. Everything here is derived.
+//! Describes the group and each of its deployments. Everything here is derived.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,16 +12,17 @@ use shared::ids::Version;
 use shared::wire::deployment::Release;
 
 use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::{Fit, Goal, Host, Outcome, Report};
+use crate::deploy::sequence::facts::Facts;
+use crate::deploy::sequence::host::{Fit, Goal, GroupHost as _, Host, Outcome, Report};
 use crate::deploy::sequence::member::{Life, Member};
 use crate::deploy::sequence::participation::headline;
-use crate::deploy::sequence::planner::{Duty, Id, Move, Want};
-use crate::deploy::target::{Removal, Source};
+use crate::deploy::sequence::planner::{Action, Id, Want};
+use crate::deploy::service::Removal;
 
 impl<H: Host> Member<H> {
     /// Returns the version whose failure here must halt the other machines.
     fn halting_version(&self) -> Option<Version> {
-        let failed = if self.target.removal.is_none() { self.state.failed_turn } else { None };
+        let failed = if self.removal().is_none() { self.state.failed_turn } else { None };
         failed.filter(|version| self.seen.latest.as_ref().is_none_or(|it| it.version <= *version))
     }
 
@@ -31,29 +32,28 @@ impl<H: Host> Member<H> {
     }
 
     fn stop_failure(&self) -> Option<&String> {
-        if self.target.removal == Some(Removal::Stopped) { self.recovery.problem.as_ref() } else { None }
+        if self.removal() == Some(Removal::Stopped) { self.recovery.problem.as_ref() } else { None }
     }
 }
 
 impl<H: Host> Sequence<H> {
-    /// The service comes first, so that a server knows of a trial's slot before it sees the trial end.
     pub(super) fn publish(&self) {
+        let facts = self.facts();
         // A state that cannot be read may have a slot, which the servers keep while its name is left out.
         let read: Vec<_> = self.ids().filter(|id| matches!(self[*id].life, Life::Running | Life::Ended)).collect();
-        if !read.is_empty() {
-            self[Id(0)].host.report_service(self.report_service(&read));
-        }
-        let budget_ms = self.budget_ms();
-        self.ids().for_each(|id| self[id].host.report(self.report(id, budget_ms)));
+        let group = (!read.is_empty()).then(|| facts.report_group(&read));
+        self.host.report(group, self.ids().map(|id| facts.report(id)).collect());
     }
+}
 
+impl<H: Host> Facts<'_, H> {
     /// Returns the names without which the requested version of `id` must not be granted.
     ///
     /// Suppose that two versions have each failed alone, and the machine asks to try both. If one is halted, a turn for the
     /// other would repeat its failure, again and again. So each needs the next, in a ring. For the same reason, a version that has
     /// failed beside a candidate needs that candidate's withdrawal.
-    fn prerequisites(&self, id: Id) -> Vec<Id> {
-        let is_new = |id: &Id| self.has_asked(Move { id: *id, duty: None });
+    fn prerequisites(&self, id: Id, deploying: &[Id], withdrawing: &[Id]) -> Vec<Id> {
+        let is_new = |id: &Id| deploying.binary_search(id).is_ok();
         let Some(Want { mut after, beside, has_failed, .. }) = Some(id).filter(is_new).and_then(|id| self.want(id))
         else {
             return Vec::new();
@@ -61,8 +61,9 @@ impl<H: Host> Sequence<H> {
         // Without its own change, such a name may go back.
         after.extend(beside.into_iter().filter(is_new));
         if has_failed {
-            after.extend(self.ids().skip(id.0 + 1).chain(self.ids().take(id.0)).find(is_new));
-            after.extend(self.ids().filter(|it| self.has_asked(Move { id: *it, duty: Some(Duty::Withdraw) })));
+            let next = deploying.get(deploying.partition_point(|it| *it <= id)).or(deploying.first());
+            after.extend(next.filter(|next| **next != id));
+            after.extend(withdrawing);
         }
         after
     }
@@ -70,10 +71,11 @@ impl<H: Host> Sequence<H> {
     /// Returns a partner that needs a slot before the release of `id`, which has passed, can be accepted.
     fn queued_partner(&self, id: Id) -> Option<QualifiedName> {
         let partner = self.partners(id).into_iter().find(|it| self.asked(it.id).is_some())?;
-        self.passed(id).map(|_| self[partner.id].target.name().clone())
+        self.passed(id).map(|_| self[partner.id].name().clone())
     }
 
-    fn report_service(&self, read: &[Id]) -> ServiceReport {
+    fn report_group(&self, read: &[Id]) -> ServiceReport {
+        let [deploying, withdrawing] = [Action::Deploy, Action::Withdraw].map(|action| self.asking_for(action));
         let name = |id: Id| {
             let member = &self[id];
             // A single run vouches for nothing, because its service may never start.
@@ -82,7 +84,11 @@ impl<H: Host> Sequence<H> {
                 name: member.key,
                 live: if is_witness { member.state.releases.live.as_ref().map(|live| live.version) } else { None },
                 wants: self.asked(id),
-                after: self.prerequisites(id).iter().filter_map(|id| read.iter().position(|it| it == id)).collect(),
+                after: self
+                    .prerequisites(id, &deploying, &withdrawing)
+                    .iter()
+                    .filter_map(|id| read.binary_search(id).ok())
+                    .collect(),
                 is_changing: self.is_changing(id),
                 made: if member.is_active() { member.state.made } else { None },
                 rejected: member.halting_version(),
@@ -92,8 +98,8 @@ impl<H: Host> Sequence<H> {
             }
         };
         // After a restart, the machine would continue in a slot that is still on its disk.
-        let saved = self.members.iter().filter(|it| it.loaded.is_ok()).find_map(|it| it.saved.service.as_ref()?.slot);
-        let declared: BTreeSet<_> = self.members.iter().filter_map(|member| member.target.service_name()).collect();
+        let saved = self.saved.iter().flatten().find_map(|record| record.state.slot);
+        let declared: BTreeSet<_> = self.members.iter().filter_map(|member| member.service().name.as_deref()).collect();
         let has_failed = |id: Id| self[id].attempts.retry.problem.is_some() || self[id].recovery.problem.is_some();
 
         ServiceReport {
@@ -113,7 +119,7 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    fn report(&self, id: Id, budget_ms: u64) -> Report {
+    fn report(&self, id: Id) -> Report {
         let member = &self[id];
         let rollout = member.linked_rollout();
         let health = self.health(id);
@@ -133,6 +139,7 @@ impl<H: Host> Sequence<H> {
         let is_waiting = self.asked(id).is_none() && member.activity == Activity::Idle;
         let of_set =
             || self.due_version(id).map_or_else(|| self.queued_partner(id), |_| self.awaited_member(id, false));
+        let is_linked = self.other_paths(id).chain([id]).any(|it| self[it].is_in_use());
         let awaited = if is_waiting { self.awaited(id).first().cloned().or_else(of_set) } else { None };
 
         Report {
@@ -144,12 +151,14 @@ impl<H: Host> Sequence<H> {
             outcome: member.seen.version.as_ref().and_then(|goal| self.outcome(id, goal)),
             trial,
             is_bystander: member.is_bystander(),
-            claim: Claim { number: self.number, need: self.need(id), budget_ms },
+            claim: Claim { number: self.number, need: self.need(id), budget_ms: self.budget_ms() },
             hold: member.state.hold,
             policy: member.state.policy.clone(),
             awaited: awaited.or_else(|| self.awaited_by_offer(id)),
             missing: self.missing(id),
             has_started: self.has_started(id),
+            has_program_run: self.has_program_run(id),
+            is_complete: !self.lacks_names(id) && (self.has_program_run(id) || is_linked),
             is_reloading: member.state.must_reload && member.activity != Activity::Idle,
             is_drained: self.is_drained(),
             is_in_maintenance: self.state.maintenance.is_active(),
@@ -167,7 +176,7 @@ impl<H: Host> Sequence<H> {
         let is_failing_in_queue = self.asked(id).is_some() && self[member.check].health > Health::Unknown;
         if let Some(message) = member.stop_failure() {
             Health::Unhealthy(headline(message).to_owned())
-        } else if member.linked().is_some() && !self.missing(id).is_empty() {
+        } else if member.linked().is_some() && self.lacks_names(id) {
             // Being linked is all that it can do for now.
             Health::Passed
         } else if member.has_run()
@@ -191,7 +200,7 @@ impl<H: Host> Sequence<H> {
         let is_changing = self.is_changing(id) && self.state.slot.is_some_and(|slot| !slot.has_failed);
         if self.asked(id).is_some() {
             if member.activity == Activity::Idle { Need::Wanted } else { Need::Taken }
-        } else if is_changing && (failed == Need::None || member.target.source != Source::ConfigFrom) {
+        } else if is_changing && (failed == Need::None || !member.service().is_configuration()) {
             Need::Taken
         } else {
             failed
@@ -204,7 +213,7 @@ impl<H: Host> Sequence<H> {
         let attempts = &member.attempts;
         let outcome = |result| Some(Outcome { update: Arc::clone(&goal.update), pushes: attempts.pushes, result });
         let failure = |message: String| outcome(Some(Err(self.explain(id, message))));
-        if member.target.removal.is_some() || attempts.goal.as_ref() != Some(goal) {
+        if member.removal().is_some() || attempts.goal.as_ref() != Some(goal) {
             return None;
         }
         if self.is_held() && self.is_one_run {
@@ -242,9 +251,7 @@ impl<H: Host> Sequence<H> {
                 return if is_final { failure("a candidate runs instead".to_owned()) } else { None };
             }
             Some(_) => true,
-            None if !self.missing(id).is_empty() => {
-                member.leaving().is_none() && member.linked().is_some_and(has_content)
-            }
+            None if self.lacks_names(id) => member.leaving().is_none() && member.linked().is_some_and(has_content),
             // Being linked was a success only while the service could not start.
             None if !member.has_run() && self.asked(id).is_some() => return outcome(None),
             // A check that has never passed reverts nothing, but the soak cannot end either.
@@ -282,7 +289,7 @@ impl<H: Host> Sequence<H> {
         match working {
             _ if !self.has_looked => Fit::Unknown,
             Some(_) if member.has_other_name() || self.is_moving(id) => Fit::Inherited,
-            Some(release) if release.attributes == member.target.deployment.attributes => Fit::Current,
+            Some(release) if release.attributes == member.artifact().attributes => Fit::Current,
             Some(_) => Fit::OtherAttributes,
             None if self.other_paths(id).all(|other| self[other].linked().is_none()) => Fit::Absent,
             None => Fit::Inherited,

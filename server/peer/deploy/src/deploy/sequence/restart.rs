@@ -2,18 +2,19 @@
 
 use crate::deploy::sequence::host::Host;
 use crate::deploy::sequence::member::Member;
-use crate::deploy::target::Removal;
+use crate::deploy::service::Removal;
+use crate::hook::Step;
 
 impl<H: Host> Member<H> {
-    /// Returns the declared service, if restarting it means anything for this deployment. After a failed move, the service
+    /// Returns its service's name, if restarting it means anything for this deployment. After a failed move, the service
     /// still runs from the former path.
     fn restartable(&self) -> Option<&str> {
-        let is_used = match self.target.removal {
+        let is_used = match self.removal() {
             None => self.current().is_some(),
             Some(removal) => removal == Removal::Moved && self.has_run(),
         };
-        let can_restart = is_used && self.target.deployment.reload.is_some();
-        if can_restart { self.target.service_name() } else { None }
+        let can_restart = is_used && self.deployment.program(Step::Reload).is_some();
+        if can_restart { self.service().name.as_deref() } else { None }
     }
 
     /// Returns the counter at its latest reload.

@@ -1,30 +1,58 @@
-//! Writes the deployments' state files, which also hold the service's state.
+//! Writes the group's state, and that of each deployment.
 
-use grapevine_control::wire::deploy_state::{Phase, ServiceState};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use grapevine_control::wire::deploy_state::{GroupRecord, GroupState, Phase};
 use tracing::warn;
 
 use crate::deploy::sequence::Sequence;
-use crate::deploy::sequence::host::{Host, Task};
-use crate::deploy::sequence::member::Life;
+use crate::deploy::sequence::host::{GroupHost as _, Host, Task};
+use crate::deploy::sequence::member::{Life, Member};
 
 impl<H: Host> Sequence<H> {
+    pub(super) fn paths(&self, is_included: impl Fn(&Member<H>) -> bool) -> BTreeSet<PathBuf> {
+        self.members.iter().filter(|it| is_included(it)).map(|it| it.artifact().path.clone()).collect()
+    }
+
     /// Writes each state that has changed.
+    ///
+    /// A group's state is written before its deployments', and deleted after them. So a crash between the two leaves a change
+    /// open for longer, and never a new release without its slot.
     pub(super) async fn save(&mut self) -> Result<(), String> {
-        // Without a service's state, a release that waits for a slot would be read as a turn of Grapevine 0.5.0.
-        let is_unfinished = self.members.iter().any(|it| it.state.releases.pending.is_some() || it.is_trying());
-        let service = (is_unfinished || self.state != ServiceState::default()).then(|| self.state.clone());
-        let first = self.ids().find(|id| self[*id].is_usable());
+        if self.state == GroupState::default() {
+            let deployments = self.save_deployments().await;
+            self.save_group().await.and(deployments)
+        } else {
+            let group = self.save_group().await;
+            self.save_deployments().await.and(group)
+        }
+    }
+
+    async fn save_group(&mut self) -> Result<(), String> {
+        let Some(saved) = &self.saved else { return Ok(()) };
+        let is_idle = self.state == GroupState::default() || self.members.iter().all(|it| it.life == Life::Ended);
+        let record = (!is_idle).then(|| GroupRecord {
+            paths: self.paths(|member| member.life != Life::Ended),
+            hold: self.facts().hold_mark(),
+            state: self.state.clone(),
+        });
+
+        if saved.as_slice() != record.as_slice() {
+            self.host.save(&self.paths(|_| true), record.clone()).await?;
+            self.saved = Some(Vec::from_iter(record));
+        }
+        Ok(())
+    }
+
+    async fn save_deployments(&mut self) -> Result<(), String> {
         let has_passed = self.state.phase >= if self.has_drain() { Phase::Undraining } else { Phase::Serving };
 
         let mut result = Ok(());
         for id in self.ids() {
-            let has_service_state = Some(id) == first || self.is_changing(id) || self[id].state.service.is_some();
             let record = self[self[id].check].record.clone();
             let member = &mut self[id];
             if member.life == Life::Running {
-                member.state.service = if has_service_state { service.clone() } else { None };
-                // It is part of the service's state by now, and the next start must not convert it again.
-                member.state.must_undrain = false;
                 member.state.is_undraining = has_passed && member.unproven().is_some() && !member.state.must_reload;
                 if member.is_in_use() {
                     member.state.passed_check = record.passed;

@@ -10,15 +10,16 @@ use tracing::info;
 
 use crate::deploy::sequence::Sequence;
 use crate::deploy::sequence::candidate::CONFIRMATION_MS;
+use crate::deploy::sequence::failure::Failure;
 use crate::deploy::sequence::host::Host;
 use crate::deploy::sequence::participation::{Participation, failure};
 use crate::deploy::sequence::planner::Id;
-use crate::deploy::target::Removal;
+use crate::deploy::service::Removal;
 
 impl<H: Host> Sequence<H> {
     /// Takes up the trial of an earlier sequence. The clock of its grant is gone, so it gets the same time again.
-    pub(super) fn recall_trial(&mut self, id: Id) {
-        let deadline_ms = self.now_ms().saturating_add(self.budget_ms()).saturating_add(CONFIRMATION_MS);
+    pub(super) fn recall_trial(&mut self, id: Id, budget_ms: u64) {
+        let deadline_ms = self.now_ms().saturating_add(budget_ms).saturating_add(CONFIRMATION_MS);
         let member = &mut self[id];
         let trial = member.state.trial.clone();
         let failed = member
@@ -49,17 +50,17 @@ impl<H: Host> Sequence<H> {
                     Participation { deadline_ms, ..Participation::new(&release.file, rollout, progress) };
             }
             if step == TrialStep::Trying && soak.is_none() {
-                self.reject(id, "the peer restarted during its trial");
+                self.failures.push_back(Failure::of_release(id, "the peer restarted during its trial"));
             }
         }
     }
 
     /// Begins the trial of the prepared release, if that is a candidate.
     pub(super) fn trial_of(&mut self, id: Id) -> Option<TrialRelease> {
-        let Grant { attempt, deadline_ms, soak_ms, .. } = self.grant(id)?;
+        let Grant { attempt, deadline_ms, soak_ms, .. } = self.facts().grant(id)?;
         let member = &mut self[id];
         let Candidate { rollout, base, .. } = *member.candidate()?;
-        info!("[Deploy] trying the candidate for {}", member.target.name());
+        info!("[Deploy] trying the candidate for {}", member.name());
         member.participation.soak = Some(Soak { attempt, duration_ms: soak_ms });
         member.participation.deadline_ms = deadline_ms?;
         Some(TrialRelease {
@@ -69,6 +70,14 @@ impl<H: Host> Sequence<H> {
             step: TrialStep::Trying,
             soak: None,
         })
+    }
+
+    /// Refuses the trial of a name, and of the others in its rollout.
+    pub(super) fn decline(&mut self, id: Id) {
+        let all = self.facts().all_in_rollout(id);
+        for id in all {
+            self[id].decline();
+        }
     }
 
     /// Uses up the grant of a candidate that has been linked.
@@ -83,35 +92,45 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Confirms the running candidate, or notes that it must be left.
-    pub(super) fn review_trial(&mut self, id: Id) {
+    /// Confirms each running candidate, or notes that it must be left.
+    pub(super) fn review_trials(&mut self) {
+        let facts = self.facts();
+        let trying =
+            self.ids().filter(|id| self[*id].state.trial.is_some() && self[*id].is_usable() && !facts.is_paused());
+        let has_soaked = |id: Id| self[id].soak_ms().is_some_and(|soak_ms| facts.has_soaked(soak_ms));
+        for (id, has_soaked) in trying.map(|id| (id, has_soaked(id))).collect::<Vec<_>>() {
+            self.review_trial(id, has_soaked);
+        }
+    }
+
+    fn review_trial(&mut self, id: Id, has_soaked: bool) {
         let Some(trial) = self[id].state.trial.clone() else { return };
         if self[id].must_revert() {
             return;
         }
         if !self[id].link.leads_to(&trial.release) {
-            return self.reject(id, "the symlink was changed during the rollout");
+            return self.failures.push_back(Failure::of_release(id, "the symlink was changed during the rollout"));
         }
 
         if self[id].promotion().is_some() {
             return;
         }
         let attempt = trial.soak.map_or(0, |soak| soak.attempt);
-        let has_soaked =
-            self[id].leaving().is_none() && self[id].soak_ms().is_some_and(|soak_ms| self.has_soaked(soak_ms));
-        let has_expired =
-            !self.is_starting && self.round_ms >= self[id].participation.deadline_ms && self.awaits_confirmation(id);
+        let has_soaked = has_soaked && self[id].leaving().is_none();
+        let has_expired = !self.is_starting
+            && self.round_ms >= self[id].participation.deadline_ms
+            && self.facts().awaits_confirmation(id);
         let is_starting = self.is_starting && self[id].activity == Activity::Activating;
         if has_expired {
-            for other in self.partners(id).into_iter().filter(|it| it.is_exact).map(|it| it.id).chain([id]) {
+            for other in self.facts().partners(id).into_iter().filter(|it| it.is_exact).map(|it| it.id).chain([id]) {
                 self[other].fail_trial("no server confirmed its trial in time", Some(attempt));
                 self[other].mark_for_withdrawal();
             }
         }
 
         // The new path gets another attempt, for which the rest of its set must still be in the rollout.
-        if self[id].target.removal == Some(Removal::Moved) && self[id].leaving().is_none() {
-            for other in self.partners(id).into_iter().filter(|it| it.is_exact).map(|it| it.id) {
+        if self[id].removal() == Some(Removal::Moved) && self[id].leaving().is_none() {
+            for other in self.facts().partners(id).into_iter().filter(|it| it.is_exact).map(|it| it.id) {
                 if self[other].is_on_own_candidate() && !self[other].participation.has_left {
                     self[other].fail_trial("another name of its set has moved", Some(attempt));
                 }
@@ -131,14 +150,30 @@ impl<H: Host> Sequence<H> {
         let is_late = is_starting
             && matches!(participant.verdict(trial.rollout, attempt, now_ms), Verdict::Replaced(at_ms) if now_ms >= at_ms);
         // A removed deployment would not learn how the rollout ends. A later rollout does not undo an abort.
-        if is_late || member.target.removal.is_some() || participant.withdraws(trial.rollout, trial.base) {
+        if is_late || member.removal().is_some() || participant.withdraws(trial.rollout, trial.base) {
             member.mark_for_withdrawal();
         }
     }
 
-    /// Follows the name's newest rollout, and reports whether its candidate is ready.
-    pub(super) fn review_offer(&mut self, id: Id) {
-        self.fail_tied_trial(id);
+    /// Follows each name's newest rollout, and reports whether its candidate is ready.
+    pub(super) fn review_offers(&mut self) {
+        self.fail_tied_trials();
+        self.ids().for_each(|id| self.review_offer(id));
+
+        let facts = self.facts();
+        let progress = |id: Id| {
+            let participation = &self[id].participation;
+            let Some(Progress::Preparing | Progress::Ready { .. }) = participation.progress() else { return None };
+            let is_ready =
+                participation.has_unpacked && facts.awaited_by_offer(id).is_none() && facts.inquiry(id).is_none();
+            Some((id, if is_ready { Progress::Ready { budget_ms: facts.budget_ms() } } else { Progress::Preparing }))
+        };
+        for (id, progress) in self.ids().filter_map(progress).collect::<Vec<_>>() {
+            self[id].participation.set_progress(progress);
+        }
+    }
+
+    fn review_offer(&mut self, id: Id) {
         let member = &mut self[id];
         let participant = member.seen.participant.clone();
         let rollout = participant.rollout();
@@ -161,12 +196,5 @@ impl<H: Host> Sequence<H> {
             }
         }
         member.note_return();
-
-        if let Some(Progress::Preparing | Progress::Ready { .. }) = member.participation.progress() {
-            let is_ready =
-                member.participation.has_unpacked && self.awaited_by_offer(id).is_none() && self.inquiry(id).is_none();
-            let progress = if is_ready { Progress::Ready { budget_ms: self.budget_ms() } } else { Progress::Preparing };
-            self[id].participation.set_progress(progress);
-        }
     }
 }

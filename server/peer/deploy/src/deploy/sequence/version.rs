@@ -19,7 +19,7 @@ use crate::deploy::sequence::host::{Goal, Host, Task, Wanted};
 use crate::deploy::sequence::member::Member;
 use crate::deploy::sequence::participation::headline;
 use crate::deploy::sequence::planner::Id;
-use crate::deploy::target::Removal;
+use crate::deploy::service::Removal;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// For a service that may be down.
@@ -59,7 +59,7 @@ impl<H: Host> Member<H> {
         }
         if self.attempts.is_repairing() {
             if self.attempts.inspection_ms == 0 {
-                warn!("[Deploy] {} was modified locally; deploying it again", self.target.deployment.path.display());
+                warn!("[Deploy] {} was modified locally; deploying it again", self.artifact().path.display());
             }
             return Ok(());
         }
@@ -73,15 +73,28 @@ impl<H: Host> Member<H> {
         let live = Some(goal.label(live));
         self.state.releases.pending = self.state.releases.pending.take().and(live.clone());
         self.state.releases.live = live;
-        self.state.name = Some(self.target.name().to_string());
+        self.state.name = Some(self.name().to_string());
         self.attempts.must_repair = false;
         Ok(())
     }
 }
 
 impl<H: Host> Sequence<H> {
-    /// Notes a new version or push, and discards a prepared release that has lost its use.
-    pub(super) fn review_version(&mut self, id: Id) {
+    /// Notes each new version or push, and discards the prepared releases that have lost their use.
+    pub(super) fn review_versions(&mut self) {
+        self.ids().for_each(|id| self.review_version(id));
+
+        let facts = self.facts();
+        let is_useless = |id: &Id| {
+            let is_useful = |goal: &Goal| self[*id].offer() == Some(goal) || facts.due_version(*id) == Some(goal);
+            self[*id].prepared.as_ref().is_some_and(|it| !is_useful(&it.goal))
+        };
+        for id in self.ids().filter(is_useless).collect::<Vec<_>>() {
+            self[id].discard_prepared();
+        }
+    }
+
+    fn review_version(&mut self, id: Id) {
         let member = &mut self[id];
         let is_pushed = member.seen.pushes > member.attempts.pushes;
         if is_pushed {
@@ -113,15 +126,10 @@ impl<H: Host> Sequence<H> {
             && let Some(goal) = member.seen.version.as_ref().filter(|goal| member.rejection(goal).is_some())
         {
             let others = self.ids().filter(|it| *it != id).map(|it| self[it].identity(self[it].current()));
-            let digest = others.fold(identify(goal.content, member.target.deployment.attributes), u64::wrapping_add);
+            let digest = others.fold(identify(goal.content, member.artifact().attributes), u64::wrapping_add);
             self[id].state.rejected_revisions.push(digest);
         }
 
-        let member = &self[id];
-        let is_useful = |goal: &Goal| member.offer() == Some(goal) || self.due_version(id) == Some(goal);
-        if member.prepared.as_ref().is_some_and(|it| !is_useful(&it.goal)) {
-            self[id].discard_prepared();
-        }
         if let Err(message) = self[id].loaded.clone()
             && self.round_ms >= self[id].attempts.inspection_ms
         {
@@ -129,34 +137,35 @@ impl<H: Host> Sequence<H> {
         }
     }
 
-    /// Makes room for a download, and looks at the live release if that is due.
-    pub(super) async fn inspect(&mut self, id: Id) {
-        let started_ms = self.now_ms();
+    pub(super) async fn make_room(&mut self, id: Id) {
         let member = &mut self[id];
-        // Until a revert has been reloaded, the service still runs the previous release.
-        if let Some(room) =
-            member.seen.room.filter(|it| it.is_current(started_ms) && member.saved.releases.pending.is_none())
-            && member.handled_room.replace(room) != Some(room)
-        {
+        member.handled_room = member.seen.room;
+        if let Some(room) = member.handled_room {
             // The download reports a lack of space that remains.
             drop(member.host.perform(Task::MakeRoom(room)).await);
             member.read().await;
         }
+    }
 
-        let member = &self[id];
-        let due_ms = member.attempts.inspection_ms;
-        let is_changing =
-            member.state.trial.is_some() || member.unproven().is_some() || (self.is_starting && due_ms > 0);
-        if self.round_ms < due_ms || is_changing || member.target.removal.is_some() || member.seen.is_stopping {
-            return;
-        }
+    /// Reports once for all of them, because an inspection may take long, and each report covers the whole group.
+    pub(super) async fn repair(&mut self, ids: &[Id]) {
         self.commit().await;
+        for &id in ids {
+            if !self[id].host.wanted().is_stopping {
+                self.inspect(id).await;
+            }
+        }
+        self.has_looked = true;
+    }
+
+    async fn inspect(&mut self, id: Id) {
+        let started_ms = self.now_ms();
         let result = self[id].inspect().await;
         let now_ms = self.now_ms();
         self[id].attempts.inspection_ms = now_ms + DRIFT_INTERVAL_MS.max((now_ms - started_ms) * DRIFT_IDLE_FACTOR);
         match result {
             Err(message) => self.fail_want(id, false, message),
-            Ok(()) if self.due_version(id).is_none() => self[id].attempts.retry = Retry::default(),
+            Ok(()) if self.facts().due_version(id).is_none() => self[id].attempts.retry = Retry::default(),
             Ok(()) => {}
         }
     }
@@ -182,7 +191,7 @@ impl<H: Host> Sequence<H> {
         let now = member.wanted();
         // The blob has been set aside, and is being downloaded again.
         if if is_candidate { now.candidate.is_none() } else { member.seen.version.is_some() && now.version.is_none() } {
-            info!("[Deploy] {} waits for its content: {}", member.target.name(), headline(&message));
+            info!("[Deploy] {} waits for its content: {}", member.name(), headline(&message));
             member.attempts.inspection_ms = 0;
         } else if is_candidate {
             member.fail_trial(&message, None);
@@ -193,7 +202,7 @@ impl<H: Host> Sequence<H> {
     }
 
     pub(super) fn retry_duty(&mut self, id: Id, message: String) {
-        let backoff = match self[id].target.removal {
+        let backoff = match self[id].removal() {
             Some(Removal::Stopped) => &STOP_BACKOFF,
             Some(_) | None if self[id].unproven().is_none() => &OUTAGE_BACKOFF,
             Some(_) | None => &BACKOFF,
@@ -210,8 +219,8 @@ impl<H: Host> Sequence<H> {
         let delay = Duration::from_millis(retry.due_ms - now_ms);
         let version = self[id].seen.version.as_ref().map_or_default(|goal| format!(" v{}", goal.update.version));
         // Further lines repeat a command's output, which is already in the log.
-        let explained = self.explain(id, message);
-        warn!("[Deploy] {}{version} failed: {}; retrying in {delay:.1?}", self[id].target.name(), headline(&explained));
+        let explained = self.facts().explain(id, message);
+        warn!("[Deploy] {}{version} failed: {}; retrying in {delay:.1?}", self[id].name(), headline(&explained));
         retry
     }
 }

@@ -6,12 +6,11 @@ use grapevine_control::wire::slot::{Cause, Maintenance};
 use grapevine_control::wire::vitals::{Check, MAX_ERROR_BYTES, Step, Vitals, Work};
 use shared::format::truncated;
 
-use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::facts::Facts;
 use crate::deploy::sequence::host::Host;
-use crate::deploy::sequence::planner::{Duty, Found, Id, Move};
-use crate::deploy::target::Source;
+use crate::deploy::sequence::planner::{Action, Found, Id, Move};
 
-impl<H: Host> Sequence<H> {
+impl<H: Host> Facts<'_, H> {
     pub(super) fn vitals(&self, id: Id) -> Vitals {
         let member = &self[id];
         let check = &self[member.check];
@@ -22,13 +21,13 @@ impl<H: Host> Sequence<H> {
 
         // A start that goes well needs no report every second. A fleet configuration has no `timeout` of its own.
         let awaits_pass =
-            matches!(step, Some(Step::Starting | Step::Returning)) && member.target.source != Source::ConfigFrom;
+            matches!(step, Some(Step::Starting | Step::Returning)) && !member.service().is_configuration();
         let error = if awaits_pass { check.error.as_deref() } else { None };
         let is_late = awaits_pass && (error.is_some() || is_overdue);
 
         Vitals {
             check: Check::from(&self.health(id)),
-            has_check: member.target.has_probe() || (member.target.has_units() && !member.seen.lacks_process),
+            has_check: member.service().has_probe() || (member.service().has_units() && !member.seen.lacks_process),
             is_silent: is_overdue || check.is_hung,
             version: member.in_use().map(|release| release.version),
             is_candidate: member.linked_rollout().is_some(),
@@ -42,8 +41,8 @@ impl<H: Host> Sequence<H> {
     }
 
     pub(super) fn work_of(&self, part: Move) -> Work {
-        match part.duty {
-            Some(Duty::Revert | Duty::Withdraw) => Work::Revert,
+        match part.action {
+            Action::Revert | Action::Withdraw => Work::Revert,
             _ if matches!(self.describe(part).cause, Cause::Order(_)) => Work::Restart,
             _ => Work::Update,
         }
@@ -51,14 +50,12 @@ impl<H: Host> Sequence<H> {
 
     fn step(&self, id: Id) -> Option<Step> {
         let check = &self[self[id].check];
-        let is_busy = self.members.iter().any(|member| member.activity != Activity::Idle);
-        let is_unread = |it: Id| self[it].state.must_reload && self[it].activity != Activity::Idle;
         let is_patient = check.found != Found::Ready && self.now_ms() < check.patience_ms;
 
         Some(match self.state.phase {
             _ if self.state.maintenance == Maintenance::Drained => return None,
-            Phase::Draining if is_busy || self.state.maintenance == Maintenance::Draining => Step::Draining,
-            _ if self.sharing_check(id).any(is_unread) => Step::Reloading,
+            Phase::Draining if self.is_busy() || self.state.maintenance == Maintenance::Draining => Step::Draining,
+            _ if self.is_reloading(id) => Step::Reloading,
             _ if self.is_starting && check.found >= Found::Healthy && self.is_drained() => Step::Returning,
             _ if is_patient && check.found == Found::Healthy => Step::Returning,
             _ if is_patient || (self.is_starting && check.decides) => Step::Starting,

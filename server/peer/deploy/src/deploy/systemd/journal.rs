@@ -9,8 +9,8 @@ use shared::format::{printable, truncated};
 use tokio::time::sleep;
 use tracing::warn;
 
+use crate::deploy::service::{HealthCheck, Service};
 use crate::deploy::systemd::systemctl::output;
-use crate::deploy::target::{HealthCheck, Target};
 
 const TAIL_BYTES: usize = 4096;
 /// These two leave room for the rest of a status message.
@@ -40,7 +40,7 @@ pub(super) async fn has_succeeded(invocation: &str) -> bool {
 /// followed by its context.
 ///
 /// The journal cannot select it by its invocation: a line that it reads after the process has exited lacks that field.
-pub(super) async fn cause(target: &Target, unit: &Unit, since_ms: u64, until_ms: Option<u64>) -> Option<String> {
+pub(super) async fn cause(service: &Service, unit: &Unit, since_ms: u64, until_ms: Option<u64>) -> Option<String> {
     let time = |option, ms: u64| format!("--{option}=@{}.{:03}", ms / 1000, ms % 1000);
     let until = until_ms.map(|ms| time("until", ms));
     let args = arguments([format!("--unit={unit}"), time("since", since_ms)].into_iter().chain(until));
@@ -48,7 +48,7 @@ pub(super) async fn cause(target: &Target, unit: &Unit, since_ms: u64, until_ms:
     sleep(LAG).await;
     let mut text = redact(&strip_str(&output("journalctl", &args).await.ok()?).to_string());
     // The application may have logged a check's request.
-    for check in target.health.iter().chain(&target.ready) {
+    for check in service.health.iter().chain(&service.ready) {
         let HealthCheck::Url(_, options) = check else { continue };
         for value in options.headers.values().filter(|value| value.len() >= MIN_SECRET_BYTES) {
             text = text.replace(value, "…");

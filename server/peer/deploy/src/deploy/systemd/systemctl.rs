@@ -13,6 +13,8 @@ use shared::gossip::runtime::millis;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
+use crate::deploy::service::systemctl_arguments;
+
 /// Above the 90 s that systemd gives a unit to start or stop.
 const TIMEOUT: Duration = Duration::from_secs(100);
 /// An upgrade of systemd or D-Bus interrupts queries briefly, which must not fail a release.
@@ -96,13 +98,8 @@ impl Status {
     }
 }
 
-/// Returns the arguments of `systemctl` for one verb.
-pub fn arguments(verb: &str, units: &[Unit]) -> Vec<String> {
-    ["--no-ask-password", verb, "--"].into_iter().chain(units.iter().map(Unit::as_str)).map(str::to_owned).collect()
-}
-
 pub(super) async fn run(verb: &str, units: &[Unit]) -> Result<(), String> {
-    output("systemctl", &arguments(verb, units)).await.map(drop)
+    output("systemctl", &systemctl_arguments(verb, units)).await.map(drop)
 }
 
 pub(super) async fn show(unit: &Unit) -> Result<Status, String> {

@@ -12,8 +12,8 @@ use grapevine_control::wire::systemd::{Systemd, Unit};
 use rustix::process::geteuid;
 use tracing::info;
 
+use crate::deploy::deployment::Deployment;
 use crate::deploy::systemd::systemctl;
-use crate::deploy::target::Target;
 
 const DIRECTORY: &str = "/etc/systemd/system";
 const PACKAGE_DIRECTORIES: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -22,14 +22,14 @@ const MARK: &str = "# Installed by Grapevine from a release. For local changes, 
 const MAX_BYTES: u64 = 1 << 20;
 
 /// Fails unless the unit files can be installed. Reads those that are part of `release`.
-pub(super) async fn check(target: &Target, release: &Path) -> Result<(), String> {
-    for (unit, path) in &target.systemd.unit_files {
+pub(super) async fn check(deployment: &Deployment, release: &Path) -> Result<(), String> {
+    for (unit, path) in &deployment.service.systemd.unit_files {
         if !geteuid().is_root() {
             return Err(format!(
                 "`unit-file` needs a root peer; run `install.sh --unconfined` on the machine, or install {unit} yourself"
             ));
         }
-        if let Ok(relative) = path.strip_prefix(&target.deployment.path) {
+        if let Ok(relative) = path.strip_prefix(&deployment.artifact.path) {
             let relative = if relative.as_os_str().is_empty() { Path::new(unit.as_str()) } else { relative };
             let source = release.join(relative);
             let installed = installed_path(unit);

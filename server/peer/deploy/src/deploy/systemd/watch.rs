@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::deploy::sequence::host::Fault;
+use crate::deploy::service::Service;
 use crate::deploy::systemd::systemctl::Status;
 use crate::deploy::systemd::{journal, members};
-use crate::deploy::target::Target;
 use crate::hook::Step;
 
 /// How long a unit stays unhealthy after a crash. It would otherwise pass between the crashes of a loop.
@@ -74,11 +74,11 @@ impl Sighting {
         self.status.is_recycling() || (self.status.had_long_run_by(now) && journal::has_succeeded(invocation).await)
     }
 
-    async fn describe_crash(&self, target: &Target, unit: &Unit, now: &Status) -> String {
+    async fn describe_crash(&self, service: &Service, unit: &Unit, now: &Status) -> String {
         let has_successor =
             now.invocation != self.status.invocation && self.status.started_ms > 0 && now.started_ms > 0;
         let until_ms = has_successor.then_some(now.started_ms.max(self.since_ms) + OVERLAP_MS);
-        match journal::cause(target, unit, self.since_ms, until_ms).await {
+        match journal::cause(service, unit, self.since_ms, until_ms).await {
             Some(cause) if journal::has_succeeded(&self.status.invocation).await => format!(
                 "{unit} has crashed: it has ended with status 0; a worker may do that only after 10 seconds, and with Restart=always\n{cause}"
             ),
@@ -113,9 +113,9 @@ impl Watch {
     }
 
     /// Returns how long systemd may wait for the units to stop. They may be ordered, and so stop one after another.
-    pub(in crate::deploy) fn stop_limit(&self, target: &Target) -> Duration {
+    pub(in crate::deploy) fn stop_limit(&self, service: &Service) -> Duration {
         let known = self.stop_timeouts.lock();
-        let unknown = target.systemd.units.iter().filter(|unit| !known.contains_key(unit)).map(|_| STOP_TIMEOUT);
+        let unknown = service.systemd.units.iter().filter(|unit| !known.contains_key(unit)).map(|_| STOP_TIMEOUT);
         known.values().copied().chain(unknown).sum()
     }
 
@@ -131,19 +131,20 @@ impl Watch {
         self.seen.lock().insert(unit.clone(), sighting);
     }
 
-    pub(super) async fn check(&self, target: &Target) -> Result<(), Fault> {
-        let units = members::show(&target.systemd.units).await.map_err(|message| Fault::new(Step::Health, &message))?;
+    pub(super) async fn check(&self, service: &Service) -> Result<(), Fault> {
+        let units =
+            members::show(&service.systemd.units).await.map_err(|message| Fault::new(Step::Health, &message))?;
         self.is_blind.store(!units.iter().any(|(_, status)| status.has_process), Ordering::Relaxed);
 
         let mut faults = Vec::new();
         for (unit, status) in units {
-            faults.extend(self.check_unit(target, &unit, status).await.err());
+            faults.extend(self.check_unit(service, &unit, status).await.err());
         }
         faults.into_iter().min_by_key(|fault| !fault.has_crashed).map_or(Ok(()), Err)
     }
 
     /// Stores nothing before its last `await`, so a check that is cancelled hides no crash from the next.
-    async fn check_unit(&self, target: &Target, unit: &Unit, status: Status) -> Result<(), Fault> {
+    async fn check_unit(&self, service: &Service, unit: &Unit, status: Status) -> Result<(), Fault> {
         self.note_stop_timeout(unit, &status);
         let is_strict = self.is_strict.load(Ordering::Relaxed);
         let before = self.seen.lock().get(unit).cloned();
@@ -165,7 +166,7 @@ impl Watch {
             // A loop keeps its first message, so that it does not fill the log.
             let message = match before.crash.clone() {
                 Some(known) => known.message,
-                None => before.describe_crash(target, unit, &status).await,
+                None => before.describe_crash(service, unit, &status).await,
             };
             Some(Crash { invocation: status.invocation.clone(), at: Instant::now(), message })
         } else {

@@ -1,13 +1,13 @@
 //! The simulated configuration: one service of up to three names.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::systemd::{PortDrain, Systemd};
-use grapevine_deploy::deploy::target::{HealthCheck, Removal, Service, Source, Target, UrlOptions};
-use grapevine_deploy::deploy::{Deployment, Program};
+use grapevine_deploy::deploy::deployment::{Deployment, deployments};
+use grapevine_deploy::deploy::service::{Artifact, HealthCheck, Program, Removal, Service, Source, UrlOptions};
 use shared::wire::deployment::Attributes;
 use shared::wire::status::NameKey;
 
@@ -27,7 +27,7 @@ const WRONG_CHECK: &str = "/wrong";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent settings, not states")]
 pub(crate) struct Definition {
-    /// `None` for `[[peer.deploy]]` tables with the same commands.
+    /// `None` for a service without a name or a policy for each artifact, all with the same commands.
     pub(crate) policy: Option<Policy>,
     /// Whether it comes from a fleet configuration.
     pub(crate) is_published: bool,
@@ -49,12 +49,12 @@ pub(crate) struct Definition {
     pub(crate) modes: [Mode; 3],
 }
 
-pub(crate) fn index_of(target: &Target) -> usize {
-    NAMES.iter().position(|name| name == target.name()).unwrap()
+pub(crate) fn index_of(deployment: &Deployment) -> usize {
+    NAMES.iter().position(|name| name == deployment.name()).unwrap()
 }
 
-pub(crate) fn has_wrong_check(target: &Target) -> bool {
-    match &target.health {
+pub(crate) fn has_wrong_check(deployment: &Deployment) -> bool {
+    match &deployment.service.health {
         Some(HealthCheck::Command(program)) => program.path.as_os_str() == WRONG_CHECK,
         Some(HealthCheck::Url(url, _)) => url.contains(WRONG_CHECK),
         None => false,
@@ -62,15 +62,21 @@ pub(crate) fn has_wrong_check(target: &Target) -> bool {
 }
 
 /// Returns the one deployment of the service `worker`, whose definition never changes.
-pub(crate) fn worker_target() -> Target {
-    let mut target = Definition { policy: Some(STRICT.policy()), ..Definition::default() }.targets().remove(CODE);
+pub(crate) fn worker_deployment() -> Deployment {
+    let shop = Definition { policy: Some(STRICT.policy()), ..Definition::default() }.services().remove(0);
     let program = |path: &str| Some(Program { path: path.into(), args: Vec::new() });
-    target.deployment.path = "/worker/0".into();
-    target.deployment.reload = program("/reload-worker");
-    target.drain = program("/drain-worker");
-    target.service =
-        target.service.map(|it| Service { name: "worker".to_owned(), reload: program("/reload-worker"), ..it });
-    target
+    let code = Artifact { path: "/worker/0".into(), ..Artifact::clone(&shop.artifacts[CODE]) };
+    let worker = Service {
+        name: Some("worker".to_owned()),
+        reload: program("/reload-worker"),
+        drain: program("/drain-worker"),
+        ..shop.with_artifacts(vec![Arc::new(code)])
+    };
+    only_deployment(worker)
+}
+
+pub(crate) fn only_deployment(service: Service) -> Deployment {
+    deployments(&[Arc::new(service)]).next().unwrap()
 }
 
 impl Definition {
@@ -132,40 +138,40 @@ impl Definition {
         0..if self.has_key { KEY + 1 } else { KEY }
     }
 
-    pub(crate) fn targets(&self) -> Vec<Target> {
+    pub(crate) fn services(&self) -> Vec<Arc<Service>> {
         let program = |path: &str, number: u32| Program { path: path.into(), args: vec![number.to_string()] };
-        let reload = Some(program("/reload", 0));
-        let stop = Some(program("/stop", 0));
-        let service = |policy| Service {
-            name: "shop".to_owned(),
-            policy: Some(policy),
-            reload: reload.clone(),
-            stop: stop.clone(),
-        };
-        let target = |index: usize| {
-            let deployment = Deployment {
-                name: NAMES[index].clone(),
-                path: format!("/{index}/{}", self.paths[index]).into(),
+        let artifact = |index: usize| {
+            Arc::new(Artifact {
                 check: Some(program("/check", self.checks)),
-                reload: reload.clone(),
-                timeout: Duration::from_millis(TIMEOUT_MS),
                 attributes: Attributes { mode: self.modes[index].bits(), ..Attributes::default() },
-            };
-            Target {
                 shared: Vec::from_iter((self.shares && index == CODE).then(|| ".env".parse().unwrap())),
-                health: Some(self.health()),
-                systemd: self.systemd(),
-                ready: self.has_ready.then(|| HealthCheck::Command(program("/ready", 0))),
-                drain: Some(program("/drain", 0)),
-                undrain: Some(program("/undrain", self.checks)),
                 after: Vec::from_iter((self.has_after && index == CODE).then(|| NAMES[SETTINGS].clone())),
-                service: self.policy.clone().map(service),
-                removal: (self.is_removed && self.policy.is_some()).then_some(Removal::Stopped),
-                source: if self.is_published { Source::Fleet("shop.toml".to_owned()) } else { Source::Local },
-                ..deployment.into()
-            }
+                ..Artifact::new(NAMES[index].clone(), format!("/{index}/{}", self.paths[index]).into())
+            })
         };
-        self.names().map(target).collect()
+        let commands = Service {
+            source: if self.is_published { Source::Fleet("shop.toml".to_owned()) } else { Source::Local },
+            reload: Some(program("/reload", 0)),
+            health: Some(self.health()),
+            ready: self.has_ready.then(|| HealthCheck::Command(program("/ready", 0))),
+            drain: Some(program("/drain", 0)),
+            undrain: Some(program("/undrain", self.checks)),
+            timeout: Some(Duration::from_millis(TIMEOUT_MS)),
+            systemd: self.systemd(),
+            ..Service::default()
+        };
+
+        if self.policy.is_none() {
+            return self.names().map(|index| Arc::new(commands.with_artifacts(vec![artifact(index)]))).collect();
+        }
+        vec![Arc::new(Service {
+            name: Some("shop".to_owned()),
+            artifacts: self.names().map(artifact).collect(),
+            stop: Some(program("/stop", 0)),
+            policy: self.policy.clone(),
+            removal: self.is_removed.then_some(Removal::Stopped),
+            ..commands
+        })]
     }
 
     pub(crate) fn correct(&mut self) {

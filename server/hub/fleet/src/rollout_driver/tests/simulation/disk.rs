@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use grapevine_control::wire::deploy_state::State;
+use grapevine_deploy::deploy::group_states::Records;
 use grapevine_deploy::deploy::sequence::host::Task;
-use grapevine_deploy::deploy::target::Target;
+use grapevine_deploy::deploy::service::Artifact;
 use shared::wire::deployment::Release;
 
 /// The entry at the one shared path, in a release or in the shared directory.
@@ -34,6 +35,7 @@ pub(crate) struct Place {
 #[derive(Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) places: BTreeMap<PathBuf, Place>,
+    pub(crate) groups: Records,
     shared: Entry,
     /// The deployments beside which the shared directory is, or the symlink that a move has left.
     shared_at: BTreeSet<PathBuf>,
@@ -60,6 +62,10 @@ impl Disk {
         self.places.get(path).is_some_and(|place| place.is_saved)
     }
 
+    pub(crate) fn forget_deleted_groups(&mut self) {
+        self.groups.retain(|path| self.places.contains_key(path));
+    }
+
     pub(crate) fn unpack(&mut self, path: &Path, release: Release) {
         self.prune(path, None);
         let entry = if release.content.0[1].is_multiple_of(3) { Entry::Published } else { Entry::Absent };
@@ -67,9 +73,9 @@ impl Disk {
     }
 
     /// Returns whether a release exists, and has nothing of its own at the shared path.
-    pub(crate) fn is_revivable(&mut self, target: &Target, dir: &str) -> bool {
-        let found = self.place(&target.deployment.path).releases.get(dir);
-        found.is_some_and(|(_, entry)| target.shared.is_empty() || matches!(entry, Entry::Link | Entry::Absent))
+    pub(crate) fn is_revivable(&mut self, artifact: &Artifact, dir: &str) -> bool {
+        let found = self.place(&artifact.path).releases.get(dir);
+        found.is_some_and(|(_, entry)| artifact.shared.is_empty() || matches!(entry, Entry::Link | Entry::Absent))
     }
 
     /// Lets the service write to the shared path, in place or by replacing the link.
@@ -96,10 +102,10 @@ impl Disk {
     }
 
     /// With `is_live`, what the release has at the path is the service's.
-    fn share(&mut self, target: &Target, dir: &str, is_live: bool, may_seed: bool) {
-        let path = &target.deployment.path;
+    fn share(&mut self, artifact: &Artifact, dir: &str, is_live: bool, may_seed: bool) {
+        let path = &artifact.path;
         let found = self.places.get_mut(path).and_then(|place| place.releases.get_mut(dir));
-        let Some((_, entry)) = found.filter(|_| !target.shared.is_empty()) else { return };
+        let Some((_, entry)) = found.filter(|_| !artifact.shared.is_empty()) else { return };
         if !is_live && std::mem::take(&mut self.is_abandoned) && !self.shared_at.contains(path) {
             self.shared = Entry::Absent;
             self.shared_at.clear();
@@ -137,25 +143,25 @@ impl Disk {
         }
     }
 
-    pub(crate) fn perform(&mut self, target: &Target, task: Task<String>) {
-        let path = &target.deployment.path;
+    pub(crate) fn perform(&mut self, artifact: &Artifact, task: Task<String>) {
+        let path = &artifact.path;
         match task {
             Task::Save(state) => {
                 self.place(path).state = *state;
                 self.place(path).is_saved = true;
             }
-            Task::Secure(release) => self.share(target, &release.dir, true, false),
-            Task::Share(release) => self.share(target, &release.dir, false, false),
+            Task::Secure(release) => self.share(artifact, &release.dir, true, false),
+            Task::Share(release) => self.share(artifact, &release.dir, false, false),
             Task::Seal(dir) => {
                 let of_name = self.places.iter_mut().filter(|(other, _)| other.parent() == path.parent());
                 of_name.for_each(|(_, place)| place.former = None);
-                self.share(target, &dir, false, true);
+                self.share(artifact, &dir, false, true);
             }
             Task::Unseed(release) => self.unseed(&release.dir),
-            Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) && !target.shared.is_empty() => {
+            Task::KeepSeeds if matches!(self.shared, Entry::Seed(_)) && !artifact.shared.is_empty() => {
                 self.shared = Entry::Published;
             }
-            Task::Inherit(former) if self.shared_at.contains(&former) && !target.shared.is_empty() => {
+            Task::Inherit(former) if self.shared_at.contains(&former) && !artifact.shared.is_empty() => {
                 self.shared_at.insert(path.clone());
             }
             Task::KeepSeeds | Task::AwaitOrphan | Task::Expose(_) | Task::Inherit(_) => {}
@@ -166,7 +172,7 @@ impl Disk {
                 let is_lost = |(_, entry): &(_, Entry)| matches!(entry, Entry::Written(_)) && *entry != self.shared;
                 assert!(!live.is_some_and(is_lost), "deleted the service's data");
                 place.releases.keys().for_each(|dir| self.unseed(dir));
-                self.is_abandoned |= !target.shared.is_empty();
+                self.is_abandoned |= !artifact.shared.is_empty();
             }
             Task::Swap(release) => {
                 let place = self.place(path);

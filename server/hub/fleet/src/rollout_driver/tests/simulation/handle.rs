@@ -1,16 +1,19 @@
 //! Lets a real sequence run on a simulated machine. Each step takes time, and the peer may die in it.
 
+use std::collections::BTreeSet;
 use std::future::{pending, poll_fn};
+use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use grapevine_control::wire::deploy_report::Activity;
-use grapevine_control::wire::deploy_state::State;
+use grapevine_control::wire::deploy_state::{GroupRecord, State};
 use grapevine_control::wire::slot::{Outage, ServiceReport};
 use grapevine_control::wire::trial::{Failure, Progress};
-use grapevine_deploy::deploy::sequence::host::{Fault, Fit, Goal, Host, Link, Repair, Report, Task, Wanted};
-use grapevine_deploy::deploy::target::{HealthCheck, Target};
+use grapevine_deploy::deploy::deployment::Deployment;
+use grapevine_deploy::deploy::sequence::host::{Fault, Fit, Goal, GroupHost, Host, Link, Repair, Report, Task, Wanted};
+use grapevine_deploy::deploy::service::HealthCheck;
 use grapevine_deploy::hook::Step;
 use grapevine_tree::unpack::inventory::Drift;
 use grapevine_tree::unpack::links::Sharer;
@@ -26,10 +29,10 @@ use shared::gossip::runtime::millis;
 const HURRIED_WAIT_MS: u64 = 2000;
 const STOP_TIMEOUT_MS: u64 = 90_000;
 
-pub(crate) type Process = Pin<Box<dyn Future<Output = Vec<Arc<Target>>>>>;
+pub(crate) type Process = Pin<Box<dyn Future<Output = Vec<Deployment>>>>;
 
 /// Runs a sequence until it waits. Returns its result if it has ended.
-pub(crate) fn poll(process: &mut Option<Process>) -> Option<Vec<Arc<Target>>> {
+pub(crate) fn poll(process: &mut Option<Process>) -> Option<Vec<Deployment>> {
     let Poll::Ready(ended) = process.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
         return None;
     };
@@ -39,7 +42,11 @@ pub(crate) fn poll(process: &mut Option<Process>) -> Option<Vec<Arc<Target>>> {
 
 /// One deployment's access to the machine.
 #[derive(Debug, Clone)]
-pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Arc<Target>);
+pub(crate) struct Handle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Deployment);
+
+/// The access of a whole sequence, which has these deployments.
+#[derive(Debug)]
+pub(crate) struct GroupHandle(pub(crate) Arc<Mutex<Machine>>, pub(crate) Vec<Deployment>);
 
 impl Handle {
     /// Never completes if the peer dies here.
@@ -76,19 +83,19 @@ impl Handle {
     }
 
     fn stop_ms(&self) -> u64 {
-        if self.1.systemd.units.is_empty() { 0 } else { STOP_TIMEOUT_MS }
+        if self.1.service.systemd.units.is_empty() { 0 } else { STOP_TIMEOUT_MS }
     }
 
     fn fault(&self, step: Step) -> Fault {
         let machine = self.0.lock();
         let is_health = step == Step::Health && index_of(&self.1) != FLEET;
-        let is_url = matches!(self.1.health, Some(HealthCheck::Url(..)));
+        let is_url = matches!(self.1.service.health, Some(HealthCheck::Url(..)));
         Fault {
             headline: "failed".to_owned(),
             message: format!("{step:?} failed"),
             is_refused: (is_health && is_url && machine.is_gone())
                 || machine.old_rule == Some(OldRule::FailedCheckNeedsNoSlot),
-            has_crashed: is_health && !self.1.systemd.units.is_empty() && machine.has_unit_crashed(),
+            has_crashed: is_health && !self.1.service.systemd.units.is_empty() && machine.has_unit_crashed(),
             has_timed_out: false,
         }
     }
@@ -106,6 +113,52 @@ impl Handle {
             return true;
         }
         poll_fn(|_| self.0.lock().judge_configuration(is_on_probation).map_or(Poll::Pending, Poll::Ready)).await
+    }
+
+    fn report(&self, report: &Report) {
+        let machine = &mut *self.0.lock();
+        let mut slots = machine.slots.iter_mut().chain(&mut machine.configuration);
+        let slot = slots.find(|slot| slot.deployment.artifact.path == self.1.artifact.path).unwrap();
+        if slot.report.as_ref() == Some(report) {
+            return;
+        }
+        let before = slot.report.replace(report.clone()).unwrap_or_default();
+        machine.trace(|| format!("{:?} {report:?}", self.1.artifact.path));
+        let trial = report.trial.as_ref().map(|trial| &trial.progress);
+        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
+            && report.trial != before.trial
+            // A rejection belongs to the content and the definition together, and a former path has another definition.
+            && self.1.removal().is_none()
+            && report.fit != Fit::OtherAttributes
+            && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
+            // After a crash, the first report of the failure can follow the swap back to the live release.
+            && let Link::To(candidate) = &before.link
+        {
+            machine.rejected[index_of(&self.1)] =
+                machine.disk.release(&self.1.artifact.path, candidate).map(|it| it.content);
+        }
+        machine.order();
+    }
+
+    fn report_service(&self, mut report: ServiceReport) {
+        let mut machine = self.0.lock();
+        if machine.old_rule == Some(OldRule::FailureReturnsTheSlot) && report.outage == Some(Outage::Failed) {
+            report.slot = None;
+            report.outage = None;
+        }
+
+        let is_configuration = index_of(&self.1) == FLEET;
+        let before = machine.services.combined().services.first().cloned().unwrap_or_default();
+        if machine.services.set(vec![usize::from(is_configuration)], report.clone()) {
+            let events = [
+                (Event::Asks, report.request.is_some() && report.request != before.request),
+                (Event::GivesUp, report.outage == Some(Outage::Failed) && report.outage != before.outage),
+                (Event::ReturnsSlot, report.slot.is_none() && before.slot.is_some()),
+            ];
+            machine.events.extend(events.into_iter().filter(|(_, is_new)| *is_new && !is_configuration).map(|it| it.0));
+            machine.trace(|| format!("{report:?}"));
+            machine.review_services();
+        }
     }
 
     async fn check_health(&self) -> bool {
@@ -128,8 +181,47 @@ impl Handle {
     }
 }
 
+impl GroupHandle {
+    fn handles(&self) -> impl Iterator<Item = Handle> {
+        self.1.iter().map(|deployment| Handle(Arc::clone(&self.0), deployment.clone()))
+    }
+
+    fn first(&self) -> Handle {
+        self.handles().next().unwrap()
+    }
+}
+
+#[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
+impl GroupHost for GroupHandle {
+    fn next_claim(&self) -> u64 {
+        let mut machine = self.0.lock();
+        machine.last_claim += 1;
+        machine.last_claim
+    }
+
+    fn report(&self, group: Option<ServiceReport>, deployments: Vec<Report>) {
+        if let Some(group) = group {
+            self.first().report_service(group);
+        }
+        self.handles().zip(&deployments).for_each(|(handle, report)| handle.report(report));
+    }
+
+    async fn load(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
+        self.0.lock().disk.groups.find(paths)
+    }
+
+    async fn save(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), String> {
+        self.first().step(0, 200).await;
+        let mut machine = self.0.lock();
+        machine.trace(|| format!("saves {record:?}"));
+        machine.disk.groups.replace(paths, record);
+        Ok(())
+    }
+}
+
 #[expect(clippy::unused_async_trait_impl, reason = "a future that is never polled must have no effect")]
 impl Host for Handle {
+    type Group = GroupHandle;
     type Unpacked = String;
 
     fn now_ms(&self) -> u64 {
@@ -162,64 +254,12 @@ impl Host for Handle {
         assert!(machine.steps_in_tick < 3000, "the sequence is spinning");
     }
 
-    fn next_claim(&self) -> u64 {
-        let mut machine = self.0.lock();
-        machine.last_claim += 1;
-        machine.last_claim
-    }
-
-    fn report(&self, report: Report) {
-        let machine = &mut *self.0.lock();
-        let mut slots = machine.slots.iter_mut().chain(&mut machine.configuration);
-        let slot = slots.find(|slot| Arc::ptr_eq(&slot.target, &self.1)).unwrap();
-        if slot.report.as_ref() == Some(&report) {
-            return;
-        }
-        let before = slot.report.replace(report.clone()).unwrap_or_default();
-        machine.trace(|| format!("{:?} {report:?}", self.1.deployment.path));
-        let trial = report.trial.as_ref().map(|trial| &trial.progress);
-        if let Some(Progress::Failed(Failure { expired: None, is_reverted: false, .. })) = trial
-            && report.trial != before.trial
-            // A rejection belongs to the content and the definition together, and a former path has another definition.
-            && self.1.removal.is_none()
-            && report.fit != Fit::OtherAttributes
-            && before.runs.as_ref().is_some_and(|runs| runs.rollout >= Some(machine.pushed_ms))
-            // After a crash, the first report of the failure can follow the swap back to the live release.
-            && let Link::To(candidate) = &before.link
-        {
-            machine.rejected[index_of(&self.1)] =
-                machine.disk.release(&self.1.deployment.path, candidate).map(|it| it.content);
-        }
-        machine.order();
-    }
-
-    fn report_service(&self, mut report: ServiceReport) {
-        let mut machine = self.0.lock();
-        if machine.old_rule == Some(OldRule::FailureReturnsTheSlot) && report.outage == Some(Outage::Failed) {
-            report.slot = None;
-            report.outage = None;
-        }
-
-        let is_configuration = index_of(&self.1) == FLEET;
-        let before = machine.services.combined().services.first().cloned().unwrap_or_default();
-        if machine.services.set(vec![usize::from(is_configuration)], report.clone()) {
-            let events = [
-                (Event::Asks, report.request.is_some() && report.request != before.request),
-                (Event::GivesUp, report.outage == Some(Outage::Failed) && report.outage != before.outage),
-                (Event::ReturnsSlot, report.slot.is_none() && before.slot.is_some()),
-            ];
-            machine.events.extend(events.into_iter().filter(|(_, is_new)| *is_new && !is_configuration).map(|it| it.0));
-            machine.trace(|| format!("{report:?}"));
-            machine.review_services();
-        }
-    }
-
     async fn observe(&self) -> Link {
-        self.0.lock().disk.place(&self.1.deployment.path).link.clone().map_or(Link::Missing, Link::To)
+        self.0.lock().disk.place(&self.1.artifact.path).link.clone().map_or(Link::Missing, Link::To)
     }
 
     async fn load(&self) -> Result<State, String> {
-        Ok(self.0.lock().disk.place(&self.1.deployment.path).state.clone())
+        Ok(self.0.lock().disk.place(&self.1.artifact.path).state.clone())
     }
 
     async fn unpack(&self, goal: &Goal, _base: Option<&Release>) -> Result<(Release, String), String> {
@@ -235,16 +275,16 @@ impl Host for Handle {
             version: goal.update.version,
             content: goal.content,
             publisher: None,
-            attributes: self.1.deployment.attributes,
+            attributes: self.1.artifact.attributes,
         };
-        machine.disk.unpack(&self.1.deployment.path, release.clone());
+        machine.disk.unpack(&self.1.artifact.path, release.clone());
         Ok((release, dir))
     }
 
     async fn revive(&self, _goal: &Goal, release: &Release) -> Option<String> {
         self.step(0, 200).await;
         let mut machine = self.0.lock();
-        let is_intact = machine.disk.is_revivable(&self.1, &release.dir) && machine.timing.happens(true, 80);
+        let is_intact = machine.disk.is_revivable(&self.1.artifact, &release.dir) && machine.timing.happens(true, 80);
         is_intact.then(|| release.dir.clone())
     }
 
@@ -270,7 +310,7 @@ impl Host for Handle {
     }
 
     async fn await_connections(&self, hurry: impl Future<Output = ()> + Send) {
-        let Some(limit) = self.1.connection_wait() else { return };
+        let Some(limit) = self.1.service.connection_wait() else { return };
         if !self.0.lock().has_web_sockets {
             return self.step(0, HURRIED_WAIT_MS).await;
         }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use grapevine_control::wire::deploy_report::Activity;
 use grapevine_control::wire::deploy_state::{State, TrialStep};
 use grapevine_control::wire::slot::ServiceReport;
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
+use grapevine_deploy::deploy::deployment::Deployment;
 use grapevine_deploy::deploy::ordering::{Adoption, View};
 use grapevine_deploy::deploy::sequence::host::{Outcome, Report, Task, Wanted};
 use grapevine_deploy::deploy::service_reports::ServiceReports;
-use grapevine_deploy::deploy::target::Target;
 use shared::ids::{ContentHash, Version};
 use shared::wire::deployment::Release;
 
@@ -57,7 +57,7 @@ pub(crate) enum OldRule {
 /// A deployment that has not ended.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    pub(crate) target: Arc<Target>,
+    pub(crate) deployment: Deployment,
     pub(crate) report: Option<Report>,
     /// Whether the latest fleet configuration has changed it.
     pub(crate) is_changed: bool,
@@ -83,7 +83,7 @@ pub(crate) struct Machine {
     pub(crate) must_read: bool,
     pub(crate) old_rule: Option<OldRule>,
     /// The deployments that were omitted, and have ended.
-    pub(crate) ended: Vec<Arc<Target>>,
+    pub(crate) ended: Vec<Deployment>,
     /// Whether `wanted` or `slots` has changed since the peer last read its status.
     pub(crate) has_changed: bool,
     /// The number of steps after which the peer dies.
@@ -188,16 +188,19 @@ impl Machine {
 
     /// Returns the report of the deployment that a name has in the machine's definition.
     pub(crate) fn report(&self, name: usize) -> Option<&Report> {
-        self.all_slots().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?.report.as_ref()
+        self.all_slots()
+            .find(|slot| index_of(&slot.deployment) == name && slot.deployment.removal().is_none())?
+            .report
+            .as_ref()
     }
 
     pub(crate) fn deploys(&self, name: usize) -> bool {
-        self.all_slots().any(|slot| index_of(&slot.target) == name)
+        self.all_slots().any(|slot| index_of(&slot.deployment) == name)
     }
 
     /// Returns the version that is reported as live, at the name's path or else at its former one.
     pub(crate) fn live_version(&self, name: usize) -> Option<Version> {
-        let mut slots = self.all_slots().filter(|slot| index_of(&slot.target) == name);
+        let mut slots = self.all_slots().filter(|slot| index_of(&slot.deployment) == name);
         slots.find_map(|slot| Some(slot.report.as_ref()?.live.as_ref()?.version))
     }
 
@@ -205,8 +208,8 @@ impl Machine {
         self.slots.iter().chain(&self.configuration)
     }
 
-    fn view<'a>(&'a self, Slot { target, report, .. }: &'a Slot) -> View<'a, &'a Wanted> {
-        View { target, report: report.as_ref(), wanted: &self.wanted[index_of(target)] }
+    fn view<'a>(&'a self, Slot { deployment, report, .. }: &'a Slot) -> View<'a, &'a Wanted> {
+        View { deployment, report: report.as_ref(), wanted: &self.wanted[index_of(deployment)] }
     }
 
     /// The fleet configuration's built-in health check. Returns `None` while it waits for the service.
@@ -229,7 +232,7 @@ impl Machine {
 
     /// Returns the latest hold that any deployment has saved.
     pub(crate) fn hold(&self) -> HoldMark {
-        let places = self.slots.iter().filter_map(|slot| self.disk.places.get(&slot.target.deployment.path));
+        let places = self.slots.iter().filter_map(|slot| self.disk.places.get(&slot.deployment.artifact.path));
         places.map(|place| place.state.hold).max().unwrap_or_default()
     }
 
@@ -256,9 +259,10 @@ impl Machine {
 
     /// Returns the content at the path that a name has in the machine's definition, if it also has the defined mode.
     pub(crate) fn linked(&self, name: usize) -> Option<ContentHash> {
-        let slot = self.slots.iter().find(|slot| index_of(&slot.target) == name && slot.target.removal.is_none())?;
-        let release = self.disk.linked(&slot.target.deployment.path)?;
-        (release.attributes == slot.target.deployment.attributes).then_some(release.content)
+        let slot =
+            self.slots.iter().find(|slot| index_of(&slot.deployment) == name && slot.deployment.removal().is_none())?;
+        let release = self.disk.linked(&slot.deployment.artifact.path)?;
+        (release.attributes == slot.deployment.artifact.attributes).then_some(release.content)
     }
 
     /// Returns the content that a failure of another name's trial would leave in place.
@@ -343,8 +347,9 @@ impl Machine {
         self.has_changed = true;
         let views: Vec<_> = self.all_slots().map(|slot| self.view(slot)).collect();
         for (slot, awaited) in self.slots.iter().zip(View::awaited(&views)) {
-            let wanted = &mut self.wanted[index_of(&slot.target)];
-            if slot.target.removal.is_none() && std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited {
+            let wanted = &mut self.wanted[index_of(&slot.deployment)];
+            if slot.deployment.removal().is_none() && std::mem::replace(&mut wanted.awaited, awaited) != wanted.awaited
+            {
                 wanted.revision += 1;
             }
         }
@@ -365,7 +370,7 @@ impl Machine {
     }
 
     pub(crate) fn review_services(&mut self) {
-        let service = self.slots.first().map(|slot| (0, KEYS[index_of(&slot.target)]));
+        let service = self.slots.first().map(|slot| (0, KEYS[index_of(&slot.deployment)]));
         let configuration = self.configuration.as_ref().map(|_| (1, KEYS[FLEET]));
         let worker = self.has_worker.then_some((WORKER_INDEX, KEYS[CODE]));
         self.services.review(service.into_iter().chain(configuration).chain(worker).collect(), |_| true);
@@ -378,12 +383,12 @@ impl Machine {
         self.services.overtake(serial);
     }
 
-    pub(crate) fn undrain(&mut self, target: &Target) -> bool {
+    pub(crate) fn undrain(&mut self, deployment: &Deployment) -> bool {
         if self.now_ms < self.faults.undrain_ms {
-            return target.ready.is_some();
+            return deployment.service.ready.is_some();
         }
         self.is_drained = false;
-        if self.is_serving() || target.ready.is_none() {
+        if self.is_serving() || deployment.service.ready.is_none() {
             self.account.taken_out_ms = None;
         }
         true
@@ -392,13 +397,13 @@ impl Machine {
     /// Begins the judge's record of a change, at its first command. That is `reload` if the machine is still drained.
     fn open_account(&mut self) {
         let is_urgent = |slot: &Slot| {
-            self.is_urgent[index_of(&slot.target)]
+            self.is_urgent[index_of(&slot.deployment)]
                 && slot.report.as_ref().is_some_and(|it| it.activity != Activity::Idle)
         };
         let knows_policy = |slot: &Slot| {
             self.disk
                 .places
-                .get(&slot.target.deployment.path)
+                .get(&slot.deployment.artifact.path)
                 .is_some_and(|it| it.state.turn_delay_ms == Some(ENDLESS_MS))
         };
         let slot = self.services.combined().services.first().and_then(|service| service.slot);
@@ -413,8 +418,8 @@ impl Machine {
     }
 
     /// A command fails now and then, but only for a service that is ill.
-    pub(crate) fn drain(&mut self, target: &Target) -> bool {
-        self.has_port_rule = target.systemd.drain.is_some();
+    pub(crate) fn drain(&mut self, deployment: &Deployment) -> bool {
+        self.has_port_rule = deployment.service.systemd.drain.is_some();
         self.open_account();
         if self.is_serving() && !self.is_unaware {
             self.account.taken_out_ms = Some(self.now_ms);
@@ -436,27 +441,27 @@ impl Machine {
         true
     }
 
-    pub(crate) fn reload(&mut self, target: &Target, release: &Release) -> bool {
-        let path = &target.deployment.path;
+    pub(crate) fn reload(&mut self, deployment: &Deployment, release: &Release) -> bool {
+        let path = &deployment.artifact.path;
         assert_eq!(self.disk.place(path).link.as_ref(), Some(&release.dir), "reloaded a release that is not linked");
         assert!(self.is_drained || self.health() != Some(true), "reloaded without a drain");
         self.open_account();
         self.reloads += 1;
         self.interrupted_ms = self.now_ms;
         // The service prefers a name's new path to its former one.
-        let mut linked: Vec<_> = self.slots.iter().map(|slot| &slot.target).collect();
-        linked.retain(|target| {
+        let mut linked: Vec<_> = self.slots.iter().map(|slot| &slot.deployment).collect();
+        linked.retain(|deployment| {
             let is_in_use = |State { releases, trial, .. }: &State| {
                 releases.live.is_some() || releases.pending.is_some() || trial.is_some()
             };
-            let path = &target.deployment.path;
+            let path = &deployment.artifact.path;
             self.disk.linked(path).is_some() && is_in_use(&self.disk.places[path].state)
         });
-        linked.sort_by_key(|target| target.removal.is_none());
-        for target in linked {
-            self.paths[index_of(target)] = Some(target.deployment.path.clone());
+        linked.sort_by_key(|deployment| deployment.removal().is_none());
+        for deployment in linked {
+            self.paths[index_of(deployment)] = Some(deployment.artifact.path.clone());
         }
-        self.paths[index_of(target)] = Some(path.clone());
+        self.paths[index_of(deployment)] = Some(path.clone());
         let loaded = self.paths.each_ref().map(|path| self.disk.linked(path.as_ref()?).cloned());
         if loaded[CODE].is_some() {
             self.disk.assert_visible(self.paths[CODE].as_ref().unwrap());
@@ -465,7 +470,7 @@ impl Machine {
         let has_failed = loaded.iter().flatten().any(|release| Flaw::of(release.content) == Flaw::FailsReload);
         let stop_ms = match self.health() {
             // The manual requires a `reload` command's `timeout` to cover the stop. Only a unit may take longer.
-            None if target.systemd.units.is_empty() => self.stop_ms.min(TIMEOUT_MS / 2),
+            None if deployment.service.systemd.units.is_empty() => self.stop_ms.min(TIMEOUT_MS / 2),
             None => self.stop_ms,
             Some(_) if self.is_gone() => 0,
             Some(_) => self.stop_ms.min(LONGEST_STOP_MS),
@@ -501,25 +506,25 @@ impl Machine {
         }
     }
 
-    pub(crate) fn perform(&mut self, target: &Target, task: Task<String>) {
-        self.trace(|| format!("{:?} {task:?}", target.deployment.path));
+    pub(crate) fn perform(&mut self, deployment: &Deployment, task: Task<String>) {
+        self.trace(|| format!("{:?} {task:?}", deployment.artifact.path));
         let was_trying = self
             .disk
-            .place(&target.deployment.path)
+            .place(&deployment.artifact.path)
             .state
             .trial
             .as_ref()
             .is_some_and(|it| it.step == TrialStep::Trying);
         match &task {
-            task if index_of(target) == FLEET => self.must_read |= matches!(task, Task::Swap(_)),
+            task if index_of(deployment) == FLEET => self.must_read |= matches!(task, Task::Swap(_)),
             Task::Swap(release) => {
                 assert!(!self.hold().is_held, "changed a held machine");
                 // A rejection belongs to the revision, so it lapses when another name changes.
-                let name = index_of(target);
+                let name = index_of(deployment);
                 let rejected = self.rejected[name];
                 let is_alone = self.reports().filter(|it| it.activity != Activity::Idle).count() == 1;
                 // A candidate that has failed may have the content of the live release, to which the machine reverts.
-                let live = self.disk.place(&target.deployment.path).state.releases.live.clone();
+                let live = self.disk.place(&deployment.artifact.path).state.releases.live.clone();
                 assert!(
                     !is_alone || *release == live || release.as_ref().is_none_or(|it| rejected != Some(it.content)),
                     "linked a rejected release"
@@ -528,7 +533,7 @@ impl Machine {
                 self.rejected[name] = if is_alone { rejected } else { None };
             }
             Task::Delete => {
-                let is_read = self.paths.contains(&Some(target.deployment.path.clone()));
+                let is_read = self.paths.contains(&Some(deployment.artifact.path.clone()));
                 assert!(!is_read || self.service.is_none(), "deleted the releases of a running service");
             }
             Task::Save(state) if was_trying => {
@@ -540,12 +545,12 @@ impl Machine {
         }
         if matches!(task, Task::Swap(_)) {
             self.swapped_ms = self.now_ms;
-            self.events.extend((index_of(target) != FLEET).then_some(Event::Swaps));
+            self.events.extend((index_of(deployment) != FLEET).then_some(Event::Swaps));
         }
-        self.disk.perform(target, task);
+        self.disk.perform(&deployment.artifact, task);
         // Only the path that the service reads has workers.
-        if self.paths[index_of(target)].as_ref() != Some(&target.deployment.path) {
-            self.disk.place(&target.deployment.path).former = None;
+        if self.paths[index_of(deployment)].as_ref() != Some(&deployment.artifact.path) {
+            self.disk.place(&deployment.artifact.path).former = None;
         }
     }
 }

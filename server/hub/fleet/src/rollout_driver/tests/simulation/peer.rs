@@ -14,11 +14,12 @@ use grapevine_control::wire::slot::SlotReport;
 use grapevine_control::wire::status_message::ToMachine;
 use grapevine_control::wire::trial::{RolloutEnd, TrialReport};
 use grapevine_control::wire::turn::{HoldMark, TurnOrder};
+use grapevine_deploy::deploy::deployment::deployments;
 use grapevine_deploy::deploy::grouping;
 use grapevine_deploy::deploy::record::least_advanced;
 use grapevine_deploy::deploy::sequence::host::{Fit, Goal, Report, Wanted};
 use grapevine_deploy::deploy::sequence::{Member, Sequence};
-use grapevine_deploy::deploy::target::{Removal, Target};
+use grapevine_deploy::deploy::service::{Removal, Service};
 use parking_lot::{Mutex, MutexGuard};
 use shared::ids::{FileId, PeerId, Version};
 use shared::rng::Rng;
@@ -27,8 +28,8 @@ use shared::wire::status::NameKey;
 use shared::wire::update::FileUpdate;
 use tokio::sync::mpsc;
 
-use super::definition::{CODE, Definition, FLEET, KEYS, NAMES, index_of};
-use super::handle::{Handle, Process, poll};
+use super::definition::{CODE, Definition, FLEET, KEYS, NAMES, index_of, only_deployment};
+use super::handle::{GroupHandle, Handle, Process, poll};
 use super::machine::{Machine, Slot};
 use super::script::{Event, Flaw, Setup};
 use super::timing::{TICK_MS, Timing};
@@ -236,7 +237,7 @@ impl Peer {
             if !std::mem::take(&mut machine.must_read) {
                 return;
             }
-            let linked = machine.disk.linked(&machine.configuration.as_ref().unwrap().target.deployment.path);
+            let linked = machine.disk.linked(&machine.configuration.as_ref().unwrap().deployment.artifact.path);
             linked.map(|release| &published[usize::from(release.content.0[1])])
         } else {
             Some(local)
@@ -270,6 +271,7 @@ impl Peer {
         });
         self.machine().slots.iter_mut().for_each(|slot| slot.report = None);
         self.machine().forget_services();
+        self.machine().disk.forget_deleted_groups();
         self.machine().dies_in = None;
         self.status = Status::default();
         self.stop_ms = u64::MAX;
@@ -277,10 +279,14 @@ impl Peer {
         self.machine().is_unaware = false;
 
         if has_configuration {
-            let target = Arc::new(Target::config_from(NAMES[FLEET].clone(), Path::new("/3")));
-            let member = Member::new(Handle(Arc::clone(&self.machine), Arc::clone(&target)), Arc::clone(&target), None);
-            self.machine().configuration = Some(Slot { target, report: None, is_changed: false, inherited: None });
-            self.configurer = Some(Box::pin(Sequence::new(vec![member], false, self.rng()).run()));
+            let deployment = only_deployment(Service {
+                policy: None,
+                ..Service::config_from(NAMES[FLEET].clone(), Path::new("/3"))
+            });
+            let group = GroupHandle(Arc::clone(&self.machine), vec![deployment.clone()]);
+            let member = Member::new(Handle(Arc::clone(&self.machine), deployment.clone()), deployment.clone(), None);
+            self.machine().configuration = Some(Slot { deployment, report: None, is_changed: false, inherited: None });
+            self.configurer = Some(Box::pin(Sequence::new(group, vec![member], false, self.rng()).run()));
         }
         let rng = self.rng();
         if let Some(worker) = &mut self.worker {
@@ -293,36 +299,37 @@ impl Peer {
     fn start_sequence(&mut self) {
         self.set_outdated(false);
         let mut machine = self.machine.lock();
-        let known: Vec<_> = machine.slots.iter().map(|slot| Arc::clone(&slot.target)).collect();
-        let mut defined = self.definition.as_ref().map_or_default(Definition::targets);
-        let has_releases = |target: &Target| machine.disk.has_releases(&target.deployment.path);
-        let is_moved =
-            |target: &Target| known.iter().chain(&machine.ended).any(|it| has_releases(it) && it.is_ended_by(target));
-        defined.retain(|target| target.removal.is_none() || has_releases(target) || is_moved(target));
-        let mut services = grouping::services(&[&known[..], &machine.ended].concat(), &defined);
-        let service = services.pop().unwrap_or_default();
-        assert_eq!(services.len(), 0);
-        machine.ended.retain(|ended| service.iter().all(|target| target.name() != ended.name()));
+        let known: Vec<_> = machine.slots.iter().map(|slot| slot.deployment.clone()).collect();
+        let all = [&known[..], &machine.ended].concat();
+        let deployed: Vec<_> = all.iter().filter(|it| machine.disk.has_releases(&it.artifact.path)).cloned().collect();
+        let defined = self.definition.as_ref().map_or_default(Definition::services);
+        let defined = grouping::without_absent(defined, &deployed, |it| machine.disk.has_releases(&it.path));
+        let mut groups = grouping::groups(&all, &defined);
+        let service: Vec<_> = deployments(&groups.pop().unwrap_or_default()).collect();
+        assert_eq!(groups.len(), 0);
+        let group = GroupHandle(Arc::clone(&self.machine), service.clone());
+        machine.ended.retain(|ended| service.iter().all(|deployment| deployment.name() != ended.name()));
         machine.trace(|| format!("runs {:?}", self.definition));
         machine.interrupted_ms = machine.now_ms;
         let former = std::mem::take(&mut machine.slots);
         let mut members = Vec::new();
-        for target in service {
-            let report = former.iter().find(|slot| slot.target.deployment.path == target.deployment.path);
+        for deployment in service {
+            let report = former.iter().find(|slot| slot.deployment.artifact.path == deployment.artifact.path);
             let inherited = report.and_then(|slot| slot.report.as_ref().and(slot.inherited.clone()));
-            let is_changed = report.is_none_or(|it| it.is_changed || it.target != target || it.report.is_none());
+            let is_changed =
+                report.is_none_or(|it| it.is_changed || it.deployment != deployment || it.report.is_none());
             let report =
                 report.and_then(|slot| slot.report.clone()).map(|it| Report { outcome: None, fit: Fit::Unknown, ..it });
             // Another definition makes another revision.
-            if !known.contains(&target) {
+            if !known.contains(&deployment) {
                 machine.rejected = [None; 4];
             }
             members.push(Member::new(
-                Handle(Arc::clone(&self.machine), Arc::clone(&target)),
-                Arc::clone(&target),
+                Handle(Arc::clone(&self.machine), deployment.clone()),
+                deployment.clone(),
                 report.clone(),
             ));
-            machine.slots.push(Slot { target, report, is_changed, inherited });
+            machine.slots.push(Slot { deployment, report, is_changed, inherited });
         }
         let is_deployed = |name| known.iter().any(|it| index_of(it) == name) || (name == CODE && self.worker.is_some());
         for name in (0..FLEET).filter(|name| !is_deployed(*name)) {
@@ -342,7 +349,7 @@ impl Peer {
                 if is_over(&machine.lock().wanted[CODE]) { Poll::Ready(Vec::new()) } else { Poll::Pending }
             }))
         } else {
-            Box::pin(Sequence::new(members, false, self.rng()).run())
+            Box::pin(Sequence::new(group, members, false, self.rng()).run())
         });
     }
 
@@ -371,11 +378,11 @@ impl Peer {
         poll(&mut self.configurer);
         self.redefine(definition, published);
         if let Some(ended) = poll(&mut self.process) {
-            self.machine().slots.retain(|slot| !ended.contains(&slot.target));
-            for target in ended.iter().filter(|target| target.removal == Some(Removal::Omitted)) {
+            self.machine().slots.retain(|slot| !ended.contains(&slot.deployment));
+            for deployment in ended.iter().filter(|deployment| deployment.removal() == Some(Removal::Omitted)) {
                 let mut machine = self.machine();
-                machine.ended.retain(|other| other.name() != target.name());
-                machine.ended.push(Arc::new(Target { removal: Some(Removal::Ended), ..Target::clone(target) }));
+                machine.ended.retain(|other| other.name() != deployment.name());
+                machine.ended.push(deployment.ended());
             }
             if self.stop_ms == u64::MAX {
                 self.start_sequence();
@@ -418,9 +425,9 @@ impl Peer {
             [&machine.slots[..], machine.configuration.as_slice(), worker.as_ref().map_or(&[], |it| &it.slots)];
         let mut names: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for slots in services {
-            let group = slots.iter().map(|slot| KEYS[index_of(&slot.target)]).min();
+            let group = slots.iter().map(|slot| KEYS[index_of(&slot.deployment)]).min();
             for slot in slots {
-                names.entry(index_of(&slot.target)).or_default().push((slot, group.unwrap()));
+                names.entry(index_of(&slot.deployment)).or_default().push((slot, group.unwrap()));
             }
         }
 
@@ -430,12 +437,13 @@ impl Peer {
 
     /// Each deployment of the name comes with the first name of its service.
     fn status_of(&self, name: usize, slots: &[(&Slot, NameKey)], wanted: &Wanted) -> NameStatus {
-        let records = slots.iter().map(|(slot, group)| Some(slot.report.as_ref()?.record(&slot.target, *group, &[])));
+        let records =
+            slots.iter().map(|(slot, group)| Some(slot.report.as_ref()?.record(&slot.deployment, *group, &[])));
         let records: Option<Vec<_>> = records.collect();
         let reports: Vec<_> = slots.iter().filter_map(|(slot, _)| slot.report.as_ref()).collect();
 
         let result = wanted.latest.as_ref().map(|latest| {
-            let is_moving = slots.len() > 1 && slots.iter().any(|(slot, _)| slot.target.removal.is_some());
+            let is_moving = slots.len() > 1 && slots.iter().any(|(slot, _)| slot.deployment.removal().is_some());
             let known =
                 self.status.get(&name).and_then(|it| it.result).filter(|it| it.0 == latest.version && !is_moving);
             let known = known.and_then(|it| it.1);
@@ -443,7 +451,8 @@ impl Peer {
                 let outcome = slot.report.as_ref().and_then(|it| it.outcome.as_ref()).filter(|it| it.update == *latest);
                 outcome.map_or(known, |it| it.result.as_ref().map(Result::is_ok))
             };
-            let results: Vec<_> = slots.iter().filter(|(slot, _)| slot.target.removal.is_none()).map(result).collect();
+            let results: Vec<_> =
+                slots.iter().filter(|(slot, _)| slot.deployment.removal().is_none()).map(result).collect();
             let has_failed = wanted.is_stalled || results.contains(&Some(false));
             (latest.version, if has_failed { Some(false) } else { results.into_iter().min().unwrap_or(known) })
         });

@@ -121,7 +121,8 @@ fn can_try(world: &World, index: usize) -> bool {
     let can_try = |peer: &Peer| {
         let has_started = |it: &Report| it.has_started && it.missing.is_empty() && !it.is_bystander;
         // Its former path has had the trial, and the latest version fails at the new one.
-        let is_moving = peer.machine().slots.iter().any(|it| it.target.removal.is_some()) && peer.has_failed(index);
+        let is_moving =
+            peer.machine().slots.iter().any(|it| it.deployment.removal().is_some()) && peer.has_failed(index);
         // A trial covers all services of the machine that have the name.
         let is_incomplete =
             peer.services().any(|it| it.report(index).is_some_and(|it| !it.missing.is_empty() || !it.has_started));

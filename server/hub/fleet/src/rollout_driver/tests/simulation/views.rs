@@ -90,7 +90,10 @@ impl Views {
                 let is_current = |index: usize| machine.runs(index) == world.database.names[index].latest().content;
                 // A service that has become tables lasts as long as a former path does, and has only that path's name.
                 let is_member = |index: &usize| {
-                    machine.slots.iter().any(|it| index_of(&it.target) == *index && it.target.service.is_some())
+                    machine
+                        .slots
+                        .iter()
+                        .any(|it| index_of(&it.deployment) == *index && it.deployment.service.name.is_some())
                 };
                 assert!(
                     is_well && [CODE, SETTINGS].into_iter().filter(is_member).all(is_current),

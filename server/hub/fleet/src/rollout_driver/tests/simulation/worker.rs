@@ -7,8 +7,8 @@ use grapevine_deploy::deploy::sequence::{Member, Sequence};
 use parking_lot::Mutex;
 use shared::rng::Rng;
 
-use super::definition::{CODE, worker_target};
-use super::handle::{Handle, Process, poll};
+use super::definition::{CODE, worker_deployment};
+use super::handle::{GroupHandle, Handle, Process, poll};
 use super::machine::{Machine, Slot, WORKER_INDEX};
 
 pub(crate) struct Worker {
@@ -24,16 +24,18 @@ impl Worker {
     }
 
     pub(crate) fn start(&mut self, rng: Rng) {
-        let target = Arc::new(worker_target());
-        let member = Member::new(Handle(Arc::clone(&self.machine), Arc::clone(&target)), Arc::clone(&target), None);
+        let deployment = worker_deployment();
+        let member = Member::new(Handle(Arc::clone(&self.machine), deployment.clone()), deployment.clone(), None);
+
+        let group = GroupHandle(Arc::clone(&self.machine), vec![deployment.clone()]);
 
         let mut machine = self.machine.lock();
-        machine.slots = vec![Slot { target, report: None, is_changed: false, inherited: None }];
+        machine.slots = vec![Slot { deployment, report: None, is_changed: false, inherited: None }];
         machine.forget_services();
         machine.interrupted_ms = machine.now_ms;
         machine.is_unaware = false;
         drop(machine);
-        self.process = Some(Box::pin(Sequence::new(vec![member], false, rng).run()));
+        self.process = Some(Box::pin(Sequence::new(group, vec![member], false, rng).run()));
     }
 
     /// Runs the sequence until it waits. `first` has the inputs, and combines the reports of both services.

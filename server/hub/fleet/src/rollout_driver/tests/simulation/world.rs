@@ -120,7 +120,7 @@ impl World {
         let is_halted = wait.is_some_and(|it| it.reason >= WaitReason::Failed);
         peer.services().any(|machine| {
             // A move waits for the restart that the former path asks for.
-            let paths = machine.all_slots().filter(|slot| index_of(&slot.target) == index);
+            let paths = machine.all_slots().filter(|slot| index_of(&slot.deployment) == index);
             let is_asking = paths.flat_map(|slot| &slot.report).any(|it| it.claim.need == Need::Wanted);
             machine.report(index).is_some_and(|it| it.awaited.is_some() || (is_asking && is_halted))
         })

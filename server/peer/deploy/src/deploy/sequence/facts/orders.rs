@@ -2,20 +2,47 @@
 
 use grapevine_control::wire::turn::{ENDLESS_MS, HoldMark};
 
-use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::facts::Facts;
 use crate::deploy::sequence::host::{Host, Wanted};
 use crate::deploy::sequence::member::Member;
 use crate::deploy::sequence::planner::{Id, Move};
 
-impl<H: Host> Sequence<H> {
+#[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
+pub(super) struct Overview {
+    has_new_mark: bool,
+    has_order: bool,
+    hold: HoldMark,
+    drain: HoldMark,
+    delay_ms: Option<u64>,
+    declares_policy: bool,
+    may_be_new: bool,
+}
+
+impl<H: Host> Facts<'_, H> {
+    fn orders(&self) -> &Overview {
+        self.known.orders.get_or_init(|| {
+            let all = || self.members.iter();
+            let usable = || all().filter(|member| member.is_usable());
+            Overview {
+                has_new_mark: usable().map(|it| it.seen.orders.hold).max() > usable().map(|it| it.state.hold).max(),
+                has_order: all().any(|it| it.seen.orders.latest.is_some()),
+                hold: all().map(|it| it.state.hold).max().unwrap_or_default(),
+                drain: all().filter_map(|it| it.state.drain).max().unwrap_or_default(),
+                delay_ms: all().filter_map(|it| it.state.turn_delay_ms).max(),
+                declares_policy: all().any(|it| it.service().policy.is_some()),
+                may_be_new: !all().any(|it| it.has_run() || it.state.is_adopted || it.attempts.was_unpublished),
+            }
+        })
+    }
+
     /// Returns whether the machine has been held or forgotten, and has yet to act on that.
     pub(crate) fn has_new_mark(&self) -> bool {
-        let usable = || self.members.iter().filter(|member| member.is_usable());
-        usable().map(|it| it.seen.orders.hold).max() > usable().map(|it| it.state.hold).max()
+        self.orders().has_new_mark
     }
 
     pub(crate) fn has_heard(&self) -> bool {
-        !self.is_counted() || self.members.iter().any(|it| it.seen.orders.latest.is_some())
+        !self.is_counted() || self.orders().has_order
     }
 
     /// Returns whether the servers may have given the service's slot to another machine.
@@ -31,13 +58,18 @@ impl<H: Host> Sequence<H> {
         !self.is_one_run && !self.is_paced() && self.members.iter().any(lacks)
     }
 
+    /// Returns the latest beginning or end of a hold that a deployment has stored.
+    pub(crate) fn hold_mark(&self) -> HoldMark {
+        self.orders().hold
+    }
+
     pub(crate) fn is_held(&self) -> bool {
-        self.members.iter().map(|member| member.state.hold).max().is_some_and(|hold| hold.is_held)
+        self.hold_mark().is_held
     }
 
     /// Returns how long the machine waits without a server, if any has told it of a policy.
     pub(crate) fn delay_ms(&self) -> Option<u64> {
-        self.members.iter().filter_map(|member| member.state.turn_delay_ms).max()
+        self.orders().delay_ms
     }
 
     /// Returns whether a server relies on the machine to wait for its slot.
@@ -47,19 +79,17 @@ impl<H: Host> Sequence<H> {
 
     /// Returns whether any name of the service has a policy.
     pub(crate) fn is_paced(&self) -> bool {
-        let is_declared =
-            self.members.iter().any(|it| it.target.service.as_ref().is_some_and(|it| it.policy.is_some()));
-        (self.delay_ms().is_some() || is_declared) && !self.is_one_run
+        (self.delay_ms().is_some() || self.orders().declares_policy) && !self.is_one_run
     }
 
     /// Returns whether the machine has never started the service, and has found every name already published.
     pub(crate) fn may_be_new(&self) -> bool {
-        !self.members.iter().any(|it| it.has_run() || it.state.is_adopted || it.attempts.was_unpublished)
+        self.orders().may_be_new
     }
 
     /// Returns the latest order to drain or undrain that a deployment has stored.
     pub(crate) fn drain_mark(&self) -> HoldMark {
-        self.members.iter().filter_map(|member| member.state.drain).max().unwrap_or_default()
+        self.orders().drain
     }
 
     /// Includes an order that has only been heard.
@@ -80,9 +110,9 @@ impl<H: Host> Sequence<H> {
 
     /// Returns whether `--now` covers a move.
     pub(crate) fn is_urgent(&self, part: Move) -> bool {
-        let Member { seen, target, key, .. } = &self[part.id];
-        let declared = Vec::from_iter(target.service_name());
-        seen.orders.urgent(self.round_ms).any(|it| it.covers(&declared, *key, self.describe(part)))
+        let member = &self[part.id];
+        let declared = Vec::from_iter(member.service().name.as_deref());
+        member.seen.orders.urgent(self.round_ms).any(|it| it.covers(&declared, member.key, self.describe(part)))
     }
 
     /// Returns whether an operator keeps the service from changing.

@@ -1,5 +1,6 @@
 //! The service's open request for a slot, and the servers' answer to it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use grapevine_base::timers::scaled;
@@ -8,9 +9,9 @@ use grapevine_control::wire::turn::ENDLESS_MS;
 use shared::gossip::runtime::millis;
 use shared::ids::Version;
 
-use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::facts::Facts;
 use crate::deploy::sequence::host::Host;
-use crate::deploy::sequence::planner::{Answer, Id, Move, Request, answer};
+use crate::deploy::sequence::planner::{Action, Answer, Id, Request, answer};
 
 /// How long a machine that no server counts waits for a turn, before its own delay begins.
 pub(crate) const PATIENCE_MS: u64 = 60_000;
@@ -25,7 +26,7 @@ const SILENCE_MS: u64 = 25_000;
 pub(crate) struct OpenRequest {
     pub(crate) request: Request,
     /// What the servers were told about each of its names.
-    pub(crate) changes: Vec<(Id, Change)>,
+    pub(crate) changes: BTreeMap<Id, Change>,
     /// The ties that were known. A server that knew fewer may have granted half of a set.
     pub(crate) ties: Vec<Vec<Id>>,
     pub(crate) asked_ms: u64,
@@ -33,11 +34,13 @@ pub(crate) struct OpenRequest {
     pub(crate) is_unanswered: bool,
 }
 
-impl<H: Host> Sequence<H> {
-    pub(crate) fn describe_request(&self, request: &Request) -> Vec<(Id, Change)> {
+impl<H: Host> Facts<'_, H> {
+    pub(crate) fn describe_request(&self, request: &Request) -> BTreeMap<Id, Change> {
         match request {
             Request::Change(moves) => moves.iter().map(|it| (it.id, self.describe(*it))).collect(),
-            Request::Drain(id) => vec![(*id, Change { version: Version::FIRST, cause: Cause::Drain, settings: None })],
+            Request::Drain(id) => {
+                [(*id, Change { version: Version::FIRST, cause: Cause::Drain, settings: None })].into()
+            }
         }
     }
 
@@ -48,11 +51,13 @@ impl<H: Host> Sequence<H> {
 
     /// Returns the part of `id` in the open request.
     pub(crate) fn asked(&self, id: Id) -> Option<Change> {
-        self.request.as_ref()?.changes.iter().find(|(it, _)| *it == id).map(|(_, change)| *change)
+        self.request.as_ref()?.changes.get(&id).copied()
     }
 
-    pub(crate) fn has_asked(&self, part: Move) -> bool {
-        self.request.as_ref().is_some_and(|open| open.request.moves().contains(&part))
+    /// Returns the names for which the open request has this action.
+    pub(crate) fn asking_for(&self, action: Action) -> Vec<Id> {
+        let moves = self.request.iter().flat_map(|open| open.request.moves());
+        moves.filter(|it| it.action == action).map(|it| it.id).collect()
     }
 
     /// Returns when the servers count as silent, and when the machine proceeds without them.

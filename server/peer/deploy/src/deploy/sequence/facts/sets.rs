@@ -3,13 +3,15 @@
 //! A release is linked only together with those that it needs: the other candidates of its rollout, and the versions that a
 //! server says it is tied to. Until they are accepted, those are its *partners*.
 
+use std::collections::BTreeMap;
+
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::set::Tie;
 use shared::ids::Version;
 use shared::wire::deployment::Release;
 use shared::wire::status::NameKey;
 
-use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::facts::Facts;
 use crate::deploy::sequence::host::{Goal, Host};
 use crate::deploy::sequence::member::Member;
 use crate::deploy::sequence::planner::{Id, Partner};
@@ -39,15 +41,11 @@ impl<H: Host> Member<H> {
     }
 }
 
-impl<H: Host> Sequence<H> {
-    pub(crate) fn named(&self, name: NameKey) -> impl Iterator<Item = Id> + Clone + use<'_, H> {
-        self.ids().filter(move |id| self[*id].key == name)
-    }
-
+impl<'a, H: Host> Facts<'a, H> {
     /// Returns the deployments of the other names in the newest rollout of `id`.
     pub(crate) fn others_in_rollout(&self, id: Id) -> Vec<Id> {
         let others = self[id].seen.participant.set().iter().filter(|name| **name != self[id].key);
-        others.flat_map(|name| self.named(*name)).filter(|other| self[*other].target.removal.is_none()).collect()
+        others.flat_map(|name| self.named(*name)).filter(|other| self[*other].removal().is_none()).collect()
     }
 
     pub(crate) fn all_in_rollout(&self, id: Id) -> Vec<Id> {
@@ -56,7 +54,7 @@ impl<H: Host> Sequence<H> {
 
     /// Returns the latest version of `id` if it may be part of a set, and no server has answered that yet.
     pub(crate) fn inquiry(&self, id: Id) -> Option<Version> {
-        let Member { seen, state, key, .. } = &self[id];
+        let Member { seen, state, .. } = &self[id];
         let latest = seen.latest.as_ref()?;
         let is_answered = seen.orders.ties.as_ref().is_some_and(|(answered, _)| *answered >= latest.version);
         let is_in_place = state.releases.live.as_ref().is_some_and(|live| live.version >= latest.version)
@@ -64,15 +62,16 @@ impl<H: Host> Sequence<H> {
         let may_have_sets = || {
             (self.is_counted() || (self.state.slot.is_some() && !self.is_paced()))
                 && !self.is_one_run
-                && self.members.iter().any(|other| other.key != *key)
+                && self.by_name.len() > 1
         };
 
-        let matters = || !is_in_place || self.ids().any(|other| self.tied_to(other).any(|it| it == id));
+        let tied = || self.known.tied.get_or_init(|| self.ids().flat_map(|other| self.tied_to(other)).collect());
+        let matters = || !is_in_place || tied().contains(&id);
         (!is_answered && may_have_sets() && matters()).then_some(latest.version)
     }
 
     /// Returns the deployments that a due version of `id` is tied to.
-    pub(crate) fn tied_to(&self, id: Id) -> impl Iterator<Item = Id> + use<'_, H> {
+    pub(crate) fn tied_to(&self, id: Id) -> impl Iterator<Item = Id> + use<'_, 'a, H> {
         let ties = if self.due_version(id).is_some() { self[id].ties() } else { &[] };
         ties.iter().flat_map(move |tie| self.named(tie.name))
     }
@@ -89,11 +88,11 @@ impl<H: Host> Sequence<H> {
     /// Returns the deployments whose live release is too old for the latest version of `id`, each with the least version.
     pub(crate) fn unmet_ties(&self, id: Id) -> Vec<(Id, Version)> {
         let is_unmet = |other: Id, tie: &Tie| {
-            let Member { seen, target, .. } = &self[other];
+            let seen = &self[other].seen;
             let exists = seen.latest.as_ref().map_or(!seen.is_unpublished, |latest| latest.file == tie.file);
             let has_it =
                 |it: Id| self[it].state.releases.live.as_ref().is_some_and(|live| self[it].rank(live) >= tie.version);
-            exists && target.removal.is_none() && !self.other_paths(other).chain([other]).any(has_it)
+            exists && self[other].removal().is_none() && !self.other_paths(other).chain([other]).any(has_it)
         };
 
         let mut unmet = Vec::new();
@@ -124,15 +123,14 @@ impl<H: Host> Sequence<H> {
         let is_awaited = |&(other, version): &(Id, Version)| {
             self[other].unaccepted_rank() < Some(version) && !(is_candidate && comes_along(other, version))
         };
-        self.unmet_ties(id).into_iter().find(is_awaited).map(|(other, _)| self[other].target.name().clone())
+        self.unmet_ties(id).into_iter().find(is_awaited).map(|(other, _)| self[other].name().clone())
     }
 
     /// Returns the name for which the offered candidate waits.
     pub(crate) fn awaited_by_offer(&self, id: Id) -> Option<QualifiedName> {
         self[id].offer()?;
         let needed = self.needs(id, true);
-        let mut earlier =
-            self[id].seen.awaited.iter().filter(|name| needed.iter().all(|it| self[*it].target.name() != *name));
+        let mut earlier = self[id].seen.awaited.iter().filter(|name| needed.iter().all(|it| self[*it].name() != *name));
         self.missing(id).pop().or_else(|| earlier.next().cloned()).or_else(|| self.awaited_member(id, true))
     }
 
@@ -148,7 +146,7 @@ impl<H: Host> Sequence<H> {
     pub(crate) fn trying_partner(
         &self,
         &(name, version): &(NameKey, Version),
-    ) -> impl Iterator<Item = Id> + use<'_, H> {
+    ) -> impl Iterator<Item = Id> + use<'_, 'a, H> {
         self.named(name).filter(move |id| self[*id].unaccepted().is_some_and(|it| it.version >= version))
     }
 
@@ -163,5 +161,35 @@ impl<H: Host> Sequence<H> {
         };
         let open = member.state.partners.iter().filter(|it| member.unaccepted().is_some() && !self.has_accepted(it));
         open.flat_map(|it| self.trying_partner(it)).map(partner).collect()
+    }
+
+    /// Returns the partners of `id` that have not been accepted, among the names that the group has.
+    pub(crate) fn open_partners(&self, id: Id) -> impl Iterator<Item = &(NameKey, Version)> {
+        let is_open = |it: &&(NameKey, Version)| !self.has_accepted(it) && self.by_name.contains_key(&it.0);
+        self[id].state.partners.iter().filter(is_open)
+    }
+
+    /// Returns the linked partners of an accepted release that have yet to be accepted. Each name has its own state file, so a
+    /// crash can fall between the writes for one set.
+    pub(crate) fn left_behind(&self, id: Id) -> impl Iterator<Item = (Id, Release)> {
+        let linked = |id: Id| Some((id, self[id].unaccepted().filter(|it| self[id].link.leads_to(it))?.clone()));
+        self.open_partners(id).flat_map(|it| self.trying_partner(it)).filter_map(linked)
+    }
+
+    /// Returns the releases to accept now.
+    pub(crate) fn acceptable(&self) -> BTreeMap<Id, Release> {
+        let accepted = self.ids().filter(|id| self[*id].unaccepted().is_none());
+        let incomplete: BTreeMap<_, _> = accepted.flat_map(|id| self.left_behind(id)).collect();
+        if !incomplete.is_empty() && self.members.iter().all(Member::is_usable) {
+            return incomplete;
+        }
+
+        let mut passed: BTreeMap<_, _> = self.ids().filter_map(|id| Some((id, self.passed(id)?))).collect();
+        let must_wait =
+            |id: Id, passed: &BTreeMap<_, _>| self.partners(id).iter().any(|it| !passed.contains_key(&it.id));
+        while let Some(waiting) = passed.keys().copied().find(|id| must_wait(*id, &passed)) {
+            passed.remove(&waiting);
+        }
+        passed
     }
 }

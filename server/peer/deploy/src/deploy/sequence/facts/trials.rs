@@ -3,19 +3,19 @@
 use grapevine_control::rollout::participant::{Grant, Verdict};
 use grapevine_control::wire::deploy_report::Health;
 
-use crate::deploy::sequence::Sequence;
+use crate::deploy::sequence::facts::Facts;
 use crate::deploy::sequence::host::{Host, Wanted};
 use crate::deploy::sequence::member::Member;
 use crate::deploy::sequence::planner::Id;
 
-impl<H: Host> Sequence<H> {
+impl<H: Host> Facts<'_, H> {
     /// Returns the grant with which the offered candidate may be tried in this round.
     pub(crate) fn grant(&self, id: Id) -> Option<Grant> {
         let Member { participation, seen, .. } = &self[id];
         let used = participation.last_attempt.saturating_sub(participation.setback.is_some().into());
         // The server withdraws the grant of a name whose former path is leaving the rollout.
         let can_try = self[id].offer().is_some()
-            && self.missing(id).is_empty()
+            && !self.lacks_names(id)
             && self.other_paths(id).all(|it| self[it].is_bystander());
         if can_try { seen.participant.grant(participation.rollout(), used, self.round_ms) } else { None }
     }

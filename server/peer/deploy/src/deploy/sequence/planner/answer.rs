@@ -40,7 +40,7 @@ mod tests {
     const ENV: Id = Id(1);
 
     fn asking() -> Facts {
-        let request = Request::Change([CODE, ENV].into_iter().map(|id| Move { id, duty: None }).collect());
+        let request = Request::Change([CODE, ENV].into_iter().map(Move::deploy).collect());
         Facts { request, grant: None, is_silent: false, may_fall_back: false }
     }
 

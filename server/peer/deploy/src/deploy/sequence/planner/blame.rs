@@ -6,9 +6,13 @@ use crate::deploy::sequence::planner::Id;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
+    /// Whether a failure can count against any release now.
+    pub(crate) counts: bool,
+    /// Whether a change awaits its result, so that a revert needs no further turn.
+    pub(crate) is_starting: bool,
     /// Whether the current change depends on the check that has failed.
     pub(crate) decides: bool,
-    /// Every deployment of the service, in the order of their IDs.
+    /// Every deployment of the group, in the order of their IDs.
     pub(crate) names: Vec<Name>,
 }
 
@@ -22,7 +26,7 @@ pub(crate) struct Name {
     pub(crate) rollout: Option<RolloutId>,
     /// Whether it has changed since the service was last back.
     pub(crate) is_changing: bool,
-    /// Whether the check is its own, and not that of another table.
+    /// Whether the check is its own, and not that of another service.
     pub(crate) owns_check: bool,
 }
 
@@ -30,7 +34,7 @@ pub(crate) struct Name {
 pub(crate) enum Blame {
     /// There is no release to go back from.
     Nobody,
-    /// A release has already been blamed, and has yet to be reverted.
+    /// A release has already been blamed, and its revert is about to begin.
     PendingRevert,
     Releases(Vec<Id>),
 }
@@ -47,8 +51,11 @@ struct Suspicion {
 }
 
 pub(crate) fn blame(facts: &Facts) -> Blame {
+    if !facts.counts {
+        return Blame::Nobody;
+    }
     if facts.names.iter().any(|name| name.must_revert) {
-        return Blame::PendingRevert;
+        return if facts.is_starting { Blame::PendingRevert } else { Blame::Nobody };
     }
 
     let suspicion = |name: &Name| {
@@ -75,6 +82,10 @@ mod tests {
     const PASSED: Name = Name { rollout: Some(1), ..LIVE };
     const TRIAL: Name = Name { is_changing: true, ..PASSED };
 
+    fn during_change(names: &[Name]) -> Facts {
+        Facts { counts: true, is_starting: true, decides: true, names: names.to_vec() }
+    }
+
     fn releases(blamed: &[usize]) -> Blame {
         Blame::Releases(blamed.iter().copied().map(Id).collect())
     }
@@ -93,16 +104,23 @@ mod tests {
             ([TRIAL, Name { rollout: Some(2), ..PASSED }], releases(&[0])),
             ([TRIAL, Name { rollout: Some(2), owns_check: false, ..TRIAL }], releases(&[0])),
         ] {
-            assert_eq!(blame(&Facts { decides: true, names: names.to_vec() }), expected, "{names:?}");
+            assert_eq!(blame(&during_change(&names)), expected, "{names:?}");
         }
     }
 
     #[test]
-    fn table_that_was_already_failing_counts_only_against_its_own_candidate() {
+    fn failure_is_reported_if_it_does_not_count_or_the_revert_must_wait_for_a_turn() {
+        assert_eq!(blame(&Facts { counts: false, ..during_change(&[VERSION]) }), Blame::Nobody);
+        let failed = Name { must_revert: true, ..TRIAL };
+        assert_eq!(blame(&Facts { is_starting: false, ..during_change(&[failed]) }), Blame::Nobody);
+    }
+
+    #[test]
+    fn service_that_was_already_failing_counts_only_against_its_own_candidate() {
         for (owns_check, decides, expected) in
             [(false, false, Blame::Nobody), (false, true, releases(&[0])), (true, false, releases(&[0]))]
         {
-            assert_eq!(blame(&Facts { decides, names: vec![Name { owns_check, ..TRIAL }] }), expected);
+            assert_eq!(blame(&Facts { decides, ..during_change(&[Name { owns_check, ..TRIAL }]) }), expected);
         }
     }
 }

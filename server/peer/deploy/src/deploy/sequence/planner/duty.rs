@@ -1,7 +1,7 @@
 //! Decides which step a name needs if it gets no new release.
 
-use crate::deploy::sequence::planner::Duty;
-use crate::deploy::target::Removal;
+use crate::deploy::sequence::planner::Action;
+use crate::deploy::service::Removal;
 
 #[derive(Debug, Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, not states")]
@@ -9,13 +9,13 @@ pub(crate) struct Facts {
     /// Whether the pause after a failed attempt has yet to end.
     pub(crate) is_backing_off: bool,
     pub(crate) removal: Option<Removal>,
-    /// Whether it is the first name of its declared service, or a table.
+    /// Whether it is the first name of its service.
     pub(crate) is_first: bool,
     /// Whether its current release must be reverted or withdrawn.
-    pub(crate) leaving: Option<Duty>,
+    pub(crate) leaving: Option<Action>,
     /// Whether a change awaits its result.
     pub(crate) is_starting: bool,
-    /// Whether the service may have worked with any release.
+    /// Whether its program may have worked with any release.
     pub(crate) has_started: bool,
     /// Whether the service lacks other names for its first start.
     pub(crate) lacks_names: bool,
@@ -48,19 +48,19 @@ pub(crate) struct Current {
     pub(crate) must_restart: bool,
 }
 
-pub(crate) fn duty(facts: Facts) -> Option<Duty> {
+pub(crate) fn duty(facts: Facts) -> Option<Action> {
     if facts.is_backing_off {
         return None;
     }
     // A start ends only with a pass or a revert, and a removal waits for that end.
-    let has_failed_to_start = facts.is_starting && facts.leaving == Some(Duty::Revert);
+    let has_failed_to_start = facts.is_starting && facts.leaving == Some(Action::Revert);
     if facts.removal == Some(Removal::Stopped) && !has_failed_to_start {
-        return facts.is_first.then_some(Duty::Stop);
+        return facts.is_first.then_some(Action::Stop);
     }
 
     let current = facts.current?;
-    let withdrawal = must_withdraw(facts, current).then_some(Duty::Withdraw);
-    facts.leaving.or(withdrawal).or(must_reload(facts, current).then_some(Duty::Reload))
+    let withdrawal = must_withdraw(facts, current).then_some(Action::Withdraw);
+    facts.leaving.or(withdrawal).or(must_reload(facts, current).then_some(Action::Reload))
 }
 
 fn must_withdraw(facts: Facts, current: Current) -> bool {
@@ -84,9 +84,9 @@ fn must_reload(facts: Facts, current: Current) -> bool {
 mod tests {
     use super::*;
 
-    const WITHDRAW: Option<Duty> = Some(Duty::Withdraw);
-    const RELOAD: Option<Duty> = Some(Duty::Reload);
-    const REVERT: Option<Duty> = Some(Duty::Revert);
+    const WITHDRAW: Option<Action> = Some(Action::Withdraw);
+    const RELOAD: Option<Action> = Some(Action::Reload);
+    const REVERT: Option<Action> = Some(Action::Revert);
     const OMITTED: Option<Removal> = Some(Removal::Omitted);
     const MOVED: Option<Removal> = Some(Removal::Moved);
 
@@ -98,7 +98,7 @@ mod tests {
         Facts { is_first: true, has_started: true, current: Some(current), ..Facts::default() }
     }
 
-    fn check<const N: usize>(table: [(Facts, Option<Duty>); N]) {
+    fn check<const N: usize>(table: [(Facts, Option<Action>); N]) {
         for (facts, expected) in table {
             assert_eq!(duty(facts), expected, "{facts:?}");
         }
@@ -119,11 +119,11 @@ mod tests {
     fn first_name_stops_a_removed_service_after_the_revert_of_a_failed_start() {
         let removed = Facts { removal: Some(Removal::Stopped), ..serving(live()) };
         check([
-            (removed, Some(Duty::Stop)),
-            (Facts { current: None, ..removed }, Some(Duty::Stop)),
+            (removed, Some(Action::Stop)),
+            (Facts { current: None, ..removed }, Some(Action::Stop)),
             (Facts { is_first: false, ..removed }, None),
-            (Facts { leaving: REVERT, ..removed }, Some(Duty::Stop)),
-            (Facts { is_starting: true, ..removed }, Some(Duty::Stop)),
+            (Facts { leaving: REVERT, ..removed }, Some(Action::Stop)),
+            (Facts { is_starting: true, ..removed }, Some(Action::Stop)),
             (Facts { leaving: REVERT, is_starting: true, ..removed }, REVERT),
         ]);
     }

@@ -60,7 +60,8 @@ fn failed_check_does_not_count_against_a_release_that_was_only_linked() {
 
 #[test]
 fn candidate_may_follow_a_first_release_that_has_yet_to_pass() {
-    let mut runner = run(&[Tables], &[Wait(1400), Push(Code, Good, Staged), Until(0, Undrains)]);
+    let mut runner =
+        run(&[Tables], &[Sicken(0, 5000), Until(0, Reloads), Wait(1000), Push(Code, Good, Staged), Until(0, Undrains)]);
     assert!(runner.ever(10_000, |it| !it.promoted.is_empty()));
     assert_eq!(runner.machine(0).reloads, 3);
 }
@@ -84,7 +85,7 @@ fn late_check_that_fails_keeps_the_release_before_the_linked_one() {
             Until(0, Checks),
             PushOld(Code, 1, Now),
             Push(Code, Good, Staged),
-            Wait(30000),
+            Wait(5000),
             Until(0, Reloads),
             Until(0, Swaps),
             Retry(Code, Direct),

@@ -1,0 +1,127 @@
+//! Stores the phase and the slot of each group that is in a change.
+//!
+//! A group has neither a name nor a directory, and another definition may rename, reorder, join or split its services. So
+//! its state is stored under the paths of its artifacts, and a later group finds it through any of them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use grapevine_base::private_file;
+use grapevine_control::wire::deploy_state::{GroupRecord, GroupState, Phase};
+use grapevine_tree::TreeError;
+use parking_lot::Mutex;
+use tracing::warn;
+
+use crate::deploy::deployment::Deployment;
+use crate::deploy::error::DeployError;
+use crate::deploy::releases::releases_path;
+
+/// In the peer's data directory.
+const FILE: &str = "changes.json";
+
+/// No path is in two records. Does no I/O.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Records(Vec<GroupRecord>);
+
+impl Records {
+    /// Returns the records that have any of `paths`.
+    pub fn find(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
+        self.0.iter().filter(|record| !record.paths.is_disjoint(paths)).cloned().collect()
+    }
+
+    /// Takes `paths` out of all records, and adds `record`, which has some of them.
+    pub fn replace(&mut self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) {
+        self.retain(|path| !paths.contains(path));
+        self.0.extend(record);
+    }
+
+    pub fn retain(&mut self, keeps: impl Fn(&Path) -> bool) {
+        self.0.iter_mut().for_each(|record| record.paths.retain(|path| keeps(path)));
+        self.0.retain(|record| !record.paths.is_empty());
+    }
+}
+
+/// The file with all records. All functions block.
+#[derive(Debug)]
+pub(super) struct GroupStates {
+    path: PathBuf,
+    /// The content of the file. Locked while that is written.
+    records: Mutex<Records>,
+}
+
+impl GroupStates {
+    /// `known` has the deployments of the previous run.
+    pub(super) fn load(data_dir: &Path, known: &[Deployment]) -> Self {
+        let path = data_dir.join(FILE);
+        let mut records = match fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+            Ok(records) => Records(records),
+            Err(error) if error.kind() == ErrorKind::NotFound => Records::default(),
+            Err(error) => {
+                warn!("[Deploy] {} is damaged ({error}); undraining each service that is healthy", path.display());
+                possibly_drained(known)
+            }
+        };
+        // A crash may have cut the removal of a service short. One that is added later has no part in that change.
+        records.retain(|path| releases_path(path).exists());
+        Self { path, records: Mutex::new(records) }
+    }
+
+    pub(super) fn find(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
+        self.records.lock().find(paths)
+    }
+
+    pub(super) fn replace(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), DeployError> {
+        let mut records = self.records.lock();
+        let mut changed = records.clone();
+        changed.replace(paths, record);
+
+        let write = || private_file::write(&self.path, &serde_json::to_vec_pretty(&changed.0)?);
+        write().map_err(TreeError::io("write", &self.path))?;
+        *records = changed;
+        Ok(())
+    }
+}
+
+fn possibly_drained(known: &[Deployment]) -> Records {
+    let paths = known.iter().filter(|it| it.service.undrain.is_some()).map(|it| it.artifact.path.clone()).collect();
+    let state = GroupState { phase: Phase::Draining, ..GroupState::default() };
+    Records(vec![GroupRecord { paths, state, ..GroupRecord::default() }])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn paths(names: &str) -> BTreeSet<PathBuf> {
+        names.split(' ').map(PathBuf::from).collect()
+    }
+
+    fn record(names: &str, phase: Phase) -> GroupRecord {
+        GroupRecord {
+            paths: paths(names),
+            state: GroupState { phase, ..GroupState::default() },
+            ..GroupRecord::default()
+        }
+    }
+
+    #[test]
+    fn each_part_of_a_split_group_keeps_its_state_until_it_saves_its_own() {
+        let mut records = Records(vec![record("a b", Phase::Drained)]);
+        records.replace(&paths("a"), Some(record("a", Phase::Undrained)));
+        assert_eq!(records.find(&paths("b")), [record("b", Phase::Drained)]);
+
+        records.replace(&paths("b"), None);
+        assert_eq!(records, Records(vec![record("a", Phase::Undrained)]));
+    }
+
+    #[test]
+    fn joined_group_finds_the_states_of_all_its_parts_and_replaces_them() {
+        let mut records = Records(vec![record("a", Phase::Drained), record("b", Phase::Undrained)]);
+        assert_eq!(records.find(&paths("a b c")).len(), 2);
+
+        records.replace(&paths("a b c"), Some(record("a b c", Phase::Drained)));
+        assert_eq!(records, Records(vec![record("a b c", Phase::Drained)]));
+    }
+}
