@@ -100,7 +100,8 @@ pub(crate) fn install_stand_ins(dir: &Path) {
     for name in ["bin", "systemd"] {
         fs::create_dir(dir.join(name)).unwrap();
     }
-    let traceback = format!("Traceback (most recent call last):\n{CAUSE}\nShutting down\n");
+    let requests = "Handled a request\n".repeat(300);
+    let traceback = format!("{requests}Traceback (most recent call last):\n{CAUSE}\nShutting down\n");
     fs::write(dir.join("systemd/traceback"), traceback).unwrap();
     for name in ["bin/systemctl", "bin/journalctl"] {
         write_script(dir.join(name), include_str!("systemd.sh"));

@@ -81,12 +81,15 @@ change() {
 }
 
 if [ "${0##*/}" = journalctl ]; then
+    # Like systemd 252, it takes the oldest lines unless they are reversed.
+    order='cat'
     for argument; do
         case $argument in
-            --unit=*) cat "journal-${argument#*=}" ;;
+            --reverse) order=tac ;;
+            --unit=*) "$order" "journal-${argument#*=}" ;;
             INVOCATION_ID=*) cat "success-${argument#*=}" ;;
         esac
-    done
+    done | head -n 200 | sed 's/.*/{"MESSAGE":"&"}/'
     exit
 fi
 

@@ -131,6 +131,18 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn failed_set_up_step_of_a_target_fails_the_push() {
+        let fleet = Fleet::cluster(0, &[]);
+        let shop = Shop::start(&fleet, "unit = 'jobs.target'\ntimeout = '1h'").await;
+        shop.workspace.write("systemd/part-jobs.target", "setup.service");
+        shop.workspace.write("systemd/properties-setup.service", "Type=oneshot\nRemainAfterExit=yes\n");
+        push(&shop.workspace, "two", 0);
+
+        let report = push(&shop.workspace, "crash setup.service", 1);
+        assert!(report.contains(&format!("setup.service has crashed: {CAUSE}")), "{report}");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn successful_exit_is_a_crash_only_after_a_short_run() {
         let fleet = Fleet::cluster(0, &[]);
         let keys = "unit = 'shop'\nready = ['/bin/cp', '../../systemd/shop.service', '../../checked']\ntimeout = '1h'";

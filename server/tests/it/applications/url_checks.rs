@@ -68,12 +68,14 @@ fn serve_if_named(accepts: fn(Option<&str>) -> bool) -> SocketAddr {
     let mut params = CertificateParams::new(["shop.example".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
         .unwrap();
+    // It offers HTTP/2, as proxies do, and understands only a client that declines.
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     let config = Arc::new(config);
     serve(move |mut stream| {
         let mut connection = ServerConnection::new(Arc::clone(&config)).unwrap();
@@ -101,7 +103,6 @@ async fn table_sends_its_headers_and_can_accept_a_self_signed_certificate() {
     let workspace = Workspace::new(&fleet);
     let plain = serve(respond);
     let port = serve_if_named(|name| name == Some("shop.example")).port();
-    let unnamed = serve_if_named(|name| name.is_none());
     let https = |host| format!("url = 'https://{host}/host', headers = {{ Host = 'shop.example' }}, verify = false");
     let checks = [
         ("host", format!("url = 'http://{plain}/host', headers = {{ Host = 'shop.example' }}")),
@@ -109,7 +110,6 @@ async fn table_sends_its_headers_and_can_accept_a_self_signed_certificate() {
         ("secure", format!("url = 'http://{plain}/secure', headers = {{ X-Forwarded-Proto = 'https' }}")),
         ("named", https(format!("127.0.0.1:{port}"))),
         ("resolved", https(format!("localhost:{port}"))),
-        ("unnamed", https(unnamed.to_string())),
     ];
     let names = checks.map(|(name, check)| (name, format!("health = {{ {check} }}\nready = {{ {check} }}")));
     let _machine = deploy(&fleet, &workspace, "1m", &names).await;
@@ -148,6 +148,17 @@ mod slow {
         outputs.extend(machine.stop());
         outputs.extend(fleet.server.stop());
         assert_eq!(outputs.iter().find(|text| text.contains(TOKEN)), None);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn default_site_of_a_proxy_does_not_answer_for_a_broken_one() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let proxy = serve_if_named(|name| name.is_none());
+        let health =
+            format!("health = {{ url = 'https://{proxy}/', headers = {{ Host = 'shop.example' }}, verify = false }}");
+        let _machine = deploy(&fleet, &workspace, SHORT_TIMEOUT, &[("shop", health)]).await;
+        wait_for_output(&workspace, "status shop", "failed to reach").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

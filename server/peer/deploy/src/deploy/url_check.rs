@@ -20,7 +20,7 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 pub(super) struct UrlCheck {
     client: Client,
     url: Url,
-    /// An HTTPS URL with the name of its `Host` header, by which servers such as Caddy select their certificate.
+    /// An HTTPS URL with the name of its `Host` header, by which a server may select its certificate and its site.
     named: Option<Url>,
 }
 
@@ -42,18 +42,7 @@ impl UrlCheck {
     }
 
     pub(super) async fn run(&self, timeout: Duration) -> Result<(), Failure> {
-        let send = |url: &Url| self.client.get(url.clone()).timeout(timeout).send();
-        let mut result = send(self.named.as_ref().unwrap_or(&self.url)).await;
-
-        // The certificate may be for the URL's own host instead, or the name may lead to another backend.
-        let is_refused = result.as_ref().map_or_else(|error| !error.is_timeout(), |it| it.status().is_client_error());
-        if self.named.is_some()
-            && is_refused
-            && let Ok(response) = send(&self.url).await
-            && (result.is_err() || response.status().is_success())
-        {
-            result = Ok(response);
-        }
+        let result = self.client.get(self.named.as_ref().unwrap_or(&self.url).clone()).timeout(timeout).send().await;
         judge(&self.url, result, timeout).await
     }
 }
@@ -75,7 +64,8 @@ fn client(url: &Url, options: &UrlOptions) -> Result<Client, String> {
     let headers = options.headers.iter().map(header).collect::<Option<_>>().ok_or("a header is invalid")?;
 
     let builder = Client::builder().no_proxy().redirect(Policy::none()).pool_max_idle_per_host(0);
-    let builder = builder.dns_resolver(OwnHost(host_of(url).to_owned()));
+    // HTTP/2 names the site in `:authority`, and a proxy may then ignore `Host`.
+    let builder = builder.http1_only().dns_resolver(OwnHost(host_of(url).to_owned()));
     let builder = builder.default_headers(headers).tls_danger_accept_invalid_certs(options.skips_verification);
     // Plain HTTP must work on a machine without system CA certificates.
     let builder =

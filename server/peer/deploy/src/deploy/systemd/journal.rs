@@ -5,6 +5,7 @@ use std::time::Duration;
 use anstream::adapter::strip_str;
 use grapevine_base::secret::redact;
 use grapevine_control::wire::systemd::Unit;
+use serde_json::Value;
 use shared::format::{printable, truncated};
 use tokio::time::sleep;
 use tracing::warn;
@@ -25,15 +26,29 @@ const LAG: Duration = Duration::from_millis(150);
 /// The `MESSAGE_ID` with which systemd logs that an invocation has ended successfully.
 const UNIT_SUCCESS: &str = "7ad2d189f7e94e70a38c781354912448";
 
-fn arguments(filters: impl IntoIterator<Item = String>) -> Vec<String> {
-    ["--no-pager", "--quiet", "--output=cat", "--lines=200"].map(str::to_owned).into_iter().chain(filters).collect()
+/// Returns the newest messages that match, oldest first.
+async fn read(filters: impl IntoIterator<Item = String>) -> Option<Vec<String>> {
+    // Before systemd 254, `--since` makes `--lines` take the oldest lines, unless they are reversed.
+    let options =
+        ["--no-pager", "--quiet", "--all", "--output=json", "--output-fields=MESSAGE", "--reverse", "--lines=200"];
+    let args: Vec<_> = options.map(str::to_owned).into_iter().chain(filters).collect();
+
+    sleep(LAG).await;
+    Some(output("journalctl", &args).await.ok()?.lines().rev().filter_map(message).collect())
+}
+
+/// A message with control characters, such as colours, is a list of bytes.
+fn message(entry: &str) -> Option<String> {
+    match serde_json::from_str::<Value>(entry).ok()?.get_mut("MESSAGE")?.take() {
+        Value::String(text) => Some(text),
+        bytes => Some(String::from_utf8_lossy(&serde_json::from_value::<Vec<u8>>(bytes).ok()?).into_owned()),
+    }
 }
 
 /// Returns whether an invocation has ended successfully. systemd forgets that when it starts the next one.
 pub(super) async fn has_succeeded(invocation: &str) -> bool {
-    let args = arguments([format!("INVOCATION_ID={invocation}"), format!("MESSAGE_ID={UNIT_SUCCESS}")]);
-    sleep(LAG).await;
-    output("journalctl", &args).await.is_ok_and(|text| !text.trim().is_empty())
+    let filters = [format!("INVOCATION_ID={invocation}"), format!("MESSAGE_ID={UNIT_SUCCESS}")];
+    read(filters).await.is_some_and(|messages| !messages.is_empty())
 }
 
 /// Logs the end of the unit's output between two Unix times. Returns the line that is most likely to explain the failure,
@@ -43,10 +58,9 @@ pub(super) async fn has_succeeded(invocation: &str) -> bool {
 pub(super) async fn cause(service: &Service, unit: &Unit, since_ms: u64, until_ms: Option<u64>) -> Option<String> {
     let time = |option, ms: u64| format!("--{option}=@{}.{:03}", ms / 1000, ms % 1000);
     let until = until_ms.map(|ms| time("until", ms));
-    let args = arguments([format!("--unit={unit}"), time("since", since_ms)].into_iter().chain(until));
+    let messages = read([format!("--unit={unit}"), time("since", since_ms)].into_iter().chain(until)).await?;
 
-    sleep(LAG).await;
-    let mut text = redact(&strip_str(&output("journalctl", &args).await.ok()?).to_string());
+    let mut text = redact(&strip_str(&messages.join("\n")).to_string());
     // The application may have logged a check's request.
     for check in service.health.iter().chain(&service.ready) {
         let HealthCheck::Url(_, options) = check else { continue };
@@ -108,6 +122,13 @@ mod tests {
             assert_eq!(summary.lines().next(), Some(expected));
         }
         assert_eq!(summarise(" \n"), None);
+    }
+
+    #[test]
+    fn message_is_text_or_bytes() {
+        assert_eq!(message(r#"{"MESSAGE":"a\nb"}"#).unwrap(), "a\nb");
+        assert_eq!(message(r#"{"MESSAGE":[27,97]}"#).unwrap(), "\u{1b}a");
+        assert_eq!(message(r#"{"MESSAGE":null}"#), None);
     }
 
     proptest::proptest! {

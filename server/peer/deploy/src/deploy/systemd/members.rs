@@ -42,7 +42,9 @@ pub(super) async fn show(units: &[Unit]) -> Result<Vec<(Unit, Status)>, String> 
 fn should_run(part: &Status, is_wanted: bool) -> bool {
     let is_expected =
         if is_wanted { !part.has_failed_condition } else { !part.is_triggered && part.active != "inactive" };
-    part.has_process && is_expected
+    // A set-up step that does not remain after its exit is done once it is inactive.
+    let is_set_up = part.kind == "oneshot" && is_wanted && !part.is_triggered && !part.is_finished_oneshot();
+    (part.has_process || is_set_up) && is_expected
 }
 
 /// Waits until systemd has restarted all of them. A target's restart need not wait for its parts.
@@ -65,6 +67,7 @@ mod tests {
     #[test]
     fn part_should_run_if_it_is_wanted_or_was_started_to_stay() {
         let part = |active: &str| Status { active: active.to_owned(), has_process: true, ..Status::default() };
+        let oneshot = |active| Status { kind: "oneshot".to_owned(), has_process: false, ..part(active) };
         for (status, expected) in [
             (part("active"), [true, true]),
             (part("failed"), [true, true]),
@@ -72,6 +75,10 @@ mod tests {
             (Status { has_failed_condition: true, ..part("inactive") }, [false, false]),
             (Status { is_triggered: true, ..part("active") }, [false, true]),
             (Status { has_process: false, ..part("active") }, [false, false]),
+            (oneshot("failed"), [false, true]),
+            (oneshot("activating"), [false, true]),
+            (oneshot("inactive"), [false, false]),
+            (Status { is_triggered: true, ..oneshot("failed") }, [false, false]),
         ] {
             assert_eq!([false, true].map(|is_wanted| should_run(&status, is_wanted)), expected, "{status:?}");
         }

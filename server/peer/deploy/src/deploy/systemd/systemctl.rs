@@ -20,7 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(100);
 /// An upgrade of systemd or D-Bus interrupts queries briefly, which must not fail a release.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,SubState,InvocationID,NRestarts,UnitFileState,NeedDaemonReload,\
-    TimeoutStopUSec,Type,Result,RemainAfterExit,Job,ConditionResult,ConsistsOf,Wants,Requires,Triggers,WantedBy,RequiredBy,\
+    TimeoutStopUSec,ExecStop,ExecStopPost,RuntimeMaxUSec,\
+    Type,Result,RemainAfterExit,Job,ConditionResult,ConsistsOf,Wants,Requires,Triggers,WantedBy,RequiredBy,\
     TriggeredBy,BoundBy,ExecMainStartTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,\
     ConditionTimestampMonotonic";
 /// A process that exits successfully after this time has reached a limit of its own, as queue workers do.
@@ -45,8 +46,10 @@ pub(super) struct Status {
     pub(super) restarts: u32,
     pub(super) awaits_restart: bool,
     pub(super) needs_daemon_reload: bool,
-    /// `None` if systemd waits for ever, or the unit has no process.
+    /// How long a stop may take. `None` if systemd waits for ever, or the unit has no process.
     pub(super) stop_timeout: Option<Duration>,
+    /// The time after which systemd ends each invocation.
+    pub(super) runtime_limit: Option<Duration>,
     /// Whether systemd has yet to finish a start or a stop.
     pub(super) has_job: bool,
     /// Whether it is a service that stays active only while a process runs.
@@ -78,10 +81,20 @@ impl Status {
         (self.awaits_restart && !self.is_recycling()) || self.active == "failed"
     }
 
-    /// Returns whether its process has exited successfully after a long run, and systemd has yet to start the next.
+    /// Returns whether its process has exited successfully after a long run or reached its time limit, and systemd has yet
+    /// to start the next.
     pub(super) fn is_recycling(&self) -> bool {
         let has_exited = self.awaits_restart || (self.active == "deactivating" && !self.has_job);
-        has_exited && self.result == "success" && self.had_long_run_by(self)
+        match self.result.as_str() {
+            "success" => has_exited && self.had_long_run_by(self),
+            "timeout" => has_exited && self.had_reached_limit_by(self),
+            _ => false,
+        }
+    }
+
+    /// Returns whether `RuntimeMaxSec` has ended its invocation. `later` may already have the next one.
+    pub(super) fn had_reached_limit_by(&self, later: &Self) -> bool {
+        self.runtime_limit.is_some_and(|limit| later.active_ms.1 >= self.active_ms.0.saturating_add(millis(limit)))
     }
 
     /// Returns whether its invocation had run for long when it ended. `later` may already have the next one.
@@ -138,6 +151,10 @@ fn parse(unit: &Unit, text: &str, boot_ms: u64) -> Option<Status> {
     let units = |name| value(name).split_whitespace().filter_map(unit_of).collect::<Vec<_>>();
 
     let kind = if unit.is_service() { value("Type") } else { String::new() };
+    // `TimeoutStopSec` applies to each stop command, and then to the process.
+    let stop_commands =
+        text.lines().filter(|line| line.starts_with("ExecStop={") || line.starts_with("ExecStopPost={"));
+    let stop_steps = stop_commands.fold(1, |steps: u32, _| steps.saturating_add(1));
     let started_ms = time_ms("ExecMainStartTimestampMonotonic");
     Some(Status {
         id: find("Id").unwrap_or(unit.as_str()).to_owned(),
@@ -149,7 +166,8 @@ fn parse(unit: &Unit, text: &str, boot_ms: u64) -> Option<Status> {
         restarts: value("NRestarts").parse().unwrap_or(0),
         awaits_restart: value("SubState").contains("auto-restart"),
         needs_daemon_reload: value("NeedDaemonReload") == "yes",
-        stop_timeout: duration(&value("TimeoutStopUSec")).ok(),
+        stop_timeout: duration(&value("TimeoutStopUSec")).ok().map(|each| each.saturating_mul(stop_steps)),
+        runtime_limit: duration(&value("RuntimeMaxUSec")).ok().filter(|limit| !limit.is_zero()),
         has_job: !["", "0"].contains(&value("Job").as_str()),
         has_process: unit.is_service() && kind != "oneshot" && value("SubState") != "exited",
         remains_after_exit: value("RemainAfterExit") == "yes",
@@ -212,6 +230,27 @@ mod tests {
             let times = format!("ActiveEnterTimestampMonotonic=5000000; ActiveExitTimestampMonotonic={exit_us}");
             let state = format!("ActiveState=activating; SubState=auto-restart; Result={result}; {times}");
             assert_eq!(status("jobs", &state).has_crashed(), has_crashed, "{state}");
+        }
+    }
+
+    #[test]
+    fn end_by_the_runtime_limit_is_no_crash_but_any_other_timeout_is() {
+        for (limit, has_crashed) in [("15s", false), ("16s", true), ("infinity", true)] {
+            let times = "ActiveEnterTimestampMonotonic=5000000; ActiveExitTimestampMonotonic=20000400";
+            let state = format!(
+                "ActiveState=activating; SubState=auto-restart; Result=timeout; RuntimeMaxUSec={limit}; {times}"
+            );
+            assert_eq!(status("jobs", &state).has_crashed(), has_crashed, "{state}");
+        }
+    }
+
+    #[test]
+    fn stop_timeout_applies_to_each_command_and_to_the_process() {
+        for (commands, seconds) in
+            [("ExecStop=", 12), ("ExecStop={ a }", 24), ("ExecStop={ a }; ExecStop={ b }; ExecStopPost={ c }", 48)]
+        {
+            let status = status("jobs", &format!("ActiveState=active; TimeoutStopUSec=12s; {commands}"));
+            assert_eq!(status.stop_timeout, Some(Duration::from_secs(seconds)), "{commands}");
         }
     }
 

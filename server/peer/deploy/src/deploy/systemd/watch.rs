@@ -32,7 +32,7 @@ pub(in crate::deploy) struct Watch {
     is_blind: AtomicBool,
     /// Whether a listener has been seen on the drained port since the latest reload.
     pub(super) has_listener: AtomicBool,
-    /// The latest known `TimeoutStopSec` of each unit, or zero if that is infinite.
+    /// How long each unit may take to stop, or zero if that is infinite.
     stop_timeouts: Mutex<BTreeMap<Unit, Duration>>,
 }
 
@@ -62,7 +62,7 @@ impl Sighting {
         now.has_crashed() || now.restarts > self.status.restarts || (is_gone && must_stay)
     }
 
-    /// Returns whether systemd has since replaced a process that exited successfully after a long run.
+    /// Returns whether systemd has since replaced a process that exited successfully after a long run, or reached its limit.
     async fn is_recycled_by(&self, now: &Status) -> bool {
         let Status { invocation, restarts, .. } = &self.status;
         // A restart by hand also ends successfully, but resets the counter.
@@ -71,7 +71,9 @@ impl Sighting {
         if !is_successor || now.has_crashed() || now.has_ended() {
             return false;
         }
-        self.status.is_recycling() || (self.status.had_long_run_by(now) && journal::has_succeeded(invocation).await)
+        self.status.is_recycling()
+            || self.status.had_reached_limit_by(now)
+            || (self.status.had_long_run_by(now) && journal::has_succeeded(invocation).await)
     }
 
     async fn describe_crash(&self, service: &Service, unit: &Unit, now: &Status) -> String {
@@ -211,6 +213,17 @@ mod tests {
             (Status { awaits_restart: true, ..status("activating", "a", 2) }, [true, true]),
         ] {
             assert_eq!([false, true].map(|is_strict| before.has_crashed_by(&now, is_strict)), expected, "{now:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn process_that_was_replaced_at_its_runtime_limit_is_recycled() {
+        let limited =
+            Status { runtime_limit: Some(Duration::from_secs(5)), active_ms: (1000, 0), ..status("active", "a", 0) };
+        let before = Sighting { status: limited, ..Sighting::default() };
+        for (ended_ms, expected) in [(6000, true), (5000, false)] {
+            let now = Status { active_ms: (7000, ended_ms), ..status("active", "b", 1) };
+            assert_eq!(before.is_recycled_by(&now).await, expected);
         }
     }
 
