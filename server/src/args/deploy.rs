@@ -143,6 +143,7 @@ fn commands(keys: &mut Keys, reader: Reader<'_>) -> Result<Service, String> {
         source: reader.fleet.map_or(Source::Local, |fleet| Source::Fleet(fleet.file.to_owned())),
         systemd: systemd::read(keys)?,
         reload: keys.take("reload", |value| reader.command(value))?,
+        reloads_in_place: keys.take("reloads-in-place", boolean)?.unwrap_or(false),
         stop: keys.take("stop", |value| reader.command(value))?,
         health: keys.take("health", |value| reader.health(value))?,
         ready: keys.take("ready", |value| reader.health(value))?,
@@ -190,7 +191,7 @@ fn artifact(mut keys: Keys, reader: Reader<'_>) -> Result<Arc<Artifact>, String>
     let reload = keys.take("reload", |value| reader.command(value))?;
     let shared = keys.take("shared", shared_paths)?.unwrap_or_default();
     let has_hard_links = keys.take("hard-links", boolean)?.unwrap_or(false);
-    let keeps_times = keys.take("renew-times", boolean)? == Some(false);
+    let renews_times = keys.take("renew-times", boolean)?;
     let attributes = Attributes {
         uid: keys.take("owner", |value| reader.id(value, user_id))?,
         gid: keys.take("group", |value| reader.id(value, group_id))?,
@@ -199,7 +200,7 @@ fn artifact(mut keys: Keys, reader: Reader<'_>) -> Result<Arc<Artifact>, String>
     keys.finish()?;
 
     let (name, path) = name.zip(path).ok_or("a deployment needs a name and a path")?;
-    Ok(Arc::new(Artifact { name, path, after, check, reload, shared, has_hard_links, keeps_times, attributes }))
+    Ok(Arc::new(Artifact { name, path, after, check, reload, shared, has_hard_links, renews_times, attributes }))
 }
 
 fn validate(service: &Service) -> Result<(), String> {

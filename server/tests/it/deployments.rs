@@ -17,6 +17,8 @@ mod once;
 mod python_service;
 mod service_data;
 mod shared_data;
+mod small_disks;
+mod written_files;
 
 /// The key for a test of how a machine deploys a version. With a policy, a push would be a candidate first.
 pub(crate) const UNSTAGED: &str = "policy = false\n";

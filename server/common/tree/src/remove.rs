@@ -19,20 +19,26 @@ const MAX_DEPTH: usize = 256;
 /// # Errors
 /// Deletes all that it can, and then returns the first error.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    remove_tree_with(path, |_path, _stat| {})
+    remove_tree_except(path, |_path, _stat| false).map(drop)
 }
 
-/// Like [`remove_tree`], and passes each deleted regular file to `removed`, with its relative path.
-pub fn remove_tree_with(path: &Path, removed: impl FnMut(&Path, &Stat)) -> io::Result<()> {
-    let mut removal = Removal { root: path, relative: PathBuf::new(), removed, first_error: None };
+/// Like [`remove_tree`], but leaves the regular files that `keeps` selects by their relative paths, and their directories.
+/// Returns whether there are any.
+pub fn remove_tree_except(path: &Path, keeps: impl FnMut(&Path, &Stat) -> bool) -> io::Result<bool> {
+    let mut removal = Removal { root: path, relative: PathBuf::new(), keeps, kept: 0, first_error: None };
     removal.remove(CWD, path.as_os_str(), 0);
-    removal.first_error.map_or(Ok(()), Err)
+    removal.first_error.map_or(Ok(removal.kept > 0), Err)
 }
 
 /// Deletes the entry `name` of the directory `parent`, which is at `location`.
 pub(crate) fn remove_at(parent: BorrowedFd<'_>, location: &Path, name: &OsStr) -> io::Result<()> {
-    let mut removal =
-        Removal { root: location, relative: name.into(), removed: |_: &Path, _: &Stat| {}, first_error: None };
+    let mut removal = Removal {
+        root: location,
+        relative: name.into(),
+        keeps: |_: &Path, _: &Stat| false,
+        kept: 0,
+        first_error: None,
+    };
     removal.remove(parent, name, 0);
     removal.first_error.map_or(Ok(()), Err)
 }
@@ -46,11 +52,13 @@ struct Removal<'a, F> {
     root: &'a Path,
     /// The entry that is being deleted.
     relative: PathBuf,
-    removed: F,
+    keeps: F,
+    /// Number of files that it has selected.
+    kept: u64,
     first_error: Option<io::Error>,
 }
 
-impl<F: FnMut(&Path, &Stat)> Removal<'_, F> {
+impl<F: FnMut(&Path, &Stat) -> bool> Removal<'_, F> {
     fn remove(&mut self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize) {
         let error = match self.try_remove(parent, name, depth) {
             Ok(()) | Err(Errno::NOENT) => return,
@@ -69,26 +77,28 @@ impl<F: FnMut(&Path, &Stat)> Removal<'_, F> {
     fn try_remove(&mut self, parent: BorrowedFd<'_>, name: &OsStr, depth: usize) -> Result<(), Errno> {
         let stat = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
         let kind = FileType::from_raw_mode(stat.st_mode);
-        if kind != FileType::Directory {
-            unlinkat(parent, name, AtFlags::empty())?;
-            if kind == FileType::RegularFile {
-                (self.removed)(&self.relative, &stat);
-            }
+        if kind == FileType::RegularFile && (self.keeps)(&self.relative, &stat) {
+            self.kept += 1;
             return Ok(());
         }
+        if kind != FileType::Directory {
+            return unlinkat(parent, name, AtFlags::empty());
+        }
+
         // For a mount point, `rmdir` reports EBUSY before it looks at the content. Device numbers would miss bind mounts.
         match unlinkat(parent, name, AtFlags::REMOVEDIR) {
             Err(Errno::NOTEMPTY | Errno::EXIST) if depth < MAX_DEPTH => {}
             result => return result,
         }
         let dir = open_for_removal(parent, name, &stat)?;
+        let kept_before = self.kept;
         // Read all names first: some file systems skip entries of a directory that changes during the listing.
         for child in names_in::<Vec<_>>(&dir)? {
             self.relative.push(&child);
             self.remove(dir.as_fd(), &child, depth + 1);
             self.relative.pop();
         }
-        unlinkat(parent, name, AtFlags::REMOVEDIR)
+        if self.kept > kept_before { Ok(()) } else { unlinkat(parent, name, AtFlags::REMOVEDIR) }
     }
 }
 

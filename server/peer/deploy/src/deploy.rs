@@ -85,6 +85,7 @@ mod systemd;
 mod unpack;
 mod url_check;
 mod worker;
+mod written;
 
 /// Number of deployments that may use the disk at once, each on a thread.
 const MAX_DISK_THREADS: usize = 8;
@@ -144,7 +145,7 @@ impl Deployer {
         let known = if options.is_one_run { Vec::new() } else { known::load(data_dir) };
         let (sources, definitions) = Sources::read_at_start(local, options.reader.as_deref(), &known);
         let deployer = Arc::new(Self {
-            room: Arc::new(Room::new(options.keep_free_bytes)),
+            room: Room::new(options.keep_free_bytes),
             options,
             sources: sources.into(),
             candidates: Mutex::default(),

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use grapevine_base::free_space::check_free_space;
+use grapevine_base::free_space::{Demand, reserve};
 use grapevine_blob::damage::{BlobFault, Inode};
 use grapevine_blob::error::BlobError;
 use grapevine_blob::listing::{DAMAGED_DIR, set_aside};
@@ -74,7 +74,7 @@ pub(crate) fn verify<'a>(blob_dirs: &'a [Arc<Path>], content: &str) -> io::Resul
 pub(crate) fn verified_file(blob_dirs: &[Arc<Path>], content: &str) -> io::Result<PathBuf> {
     let (blob, dir, hash) = verify(blob_dirs, content)?;
     if blob.as_plain().is_none() {
-        check_free_space(dir, blob.size_bytes(), None)?;
+        let _space = reserve(dir, Demand { size_bytes: blob.size_bytes(), ..Demand::default() })?;
         directory::flatten_into(&blob, dir, hash)?;
     }
     Ok(directory::plain_path(dir, hash))

@@ -127,12 +127,10 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn times_that_check_has_seen_can_be_kept_even_in_a_revert() {
+    async fn times_are_kept_if_check_has_written_even_in_a_revert() {
         let fleet = Fleet::open(0, &[]);
-        let site = Site::start_with(&fleet, "/page", |deployment, _| {
-            deployment.with("renew-times", false).shell("check", "touch -r page built")
-        })
-        .await;
+        let site =
+            Site::start_with(&fleet, "/page", |deployment, _| deployment.shell("check", "touch -r page built")).await;
         for (page, status) in [("one", 0), ("two", 0), ("bad", 1)] {
             site.push(page, status);
             assert_eq!(site.time("live/page").unwrap(), site.time("live/built").unwrap(), "{page}");

@@ -101,7 +101,7 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    async fn clean_up_spares_mounted_volumes_and_logs_added_files() {
+    async fn clean_up_spares_mounted_volumes_and_written_files() {
         let Some(_disk) = small_disk(1) else { return };
         let site = Site::start("", &[]).await;
         for file in ["site/volume/.keep", "site/settings", "site/z/last", "volume/photo", "secret"] {
@@ -127,17 +127,15 @@ mod slow {
         site.push("b", 0);
         site.push("c", 0);
         site.web.process().wait_for_log("is a mount point");
-        site.web
-            .process()
-            .wait_for_log("4 files that the machine had added or modified: cache (2 files), page, z/upload;");
         assert_eq!([site.workspace.read("volume/photo"), site.workspace.read("secret")], ["data"; 2]);
-        assert_eq!(first.read_dir().unwrap().count(), 2, "only the mount points remain");
+        assert!(!first.join("z/last").exists(), "the published files are deleted");
 
         for (_, target) in &mounts {
             assert!(Command::new("umount").arg(target).status().unwrap().success());
         }
         site.push("d", 0);
         eventually("the rest is deleted", async || site.releases() == ["v3", "v4"]).await;
+        site.web.process().wait_for_log("displaced/added: cache/1, cache/2, page, …;");
     }
 
     #[tokio::test]

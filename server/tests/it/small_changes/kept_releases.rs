@@ -83,7 +83,7 @@ mod slow {
         assert_eq!(workspace.path("live").canonicalize().unwrap(), kept);
         fs::remove_dir(kept.join("build")).unwrap();
         assert_live(&workspace);
-        peer.process().wait_for_log("displaced/added: build, d3/upload, link;");
+        peer.process().wait_for_log("displaced/added: d3/upload;");
         assert_eq!(fs::read_to_string(kept.with_extension("displaced").join("added/d3/upload")).unwrap(), "data");
     }
 

@@ -100,7 +100,7 @@ mod slow {
             assert_live(&workspace);
             assert!(has_one_link_each(&workspace.path(".live.releases")) && modified() == first_time);
         }
-        peer.process().wait_for_log("1 file that the machine had added or modified: d1/f20");
+        peer.process().wait_for_log("displaced/added: d1/f20;");
 
         let useless = File::open(wait_for_spare(&workspace).await).unwrap();
         fs::remove_dir_all(workspace.path("site")).unwrap();

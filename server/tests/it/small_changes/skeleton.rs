@@ -53,6 +53,6 @@ mod slow {
         workspace.run("push site --wait 1m");
         assert_live(&workspace);
         wait_for_spare(&workspace).await;
-        peer.process().wait_for_log("1 file that the machine had added or modified: d1/f1");
+        peer.process().wait_for_log("displaced/added: d1/f1;");
     }
 }

@@ -16,31 +16,29 @@ use crate::remove::names_in;
 use crate::unpack::stamp::digest;
 use crate::writable::with_writable;
 
-struct Sweep<'a, F> {
+struct Sweep<'a> {
     /// The digests of the paths that stay.
     kept: HashSet<Stamp>,
     ignored: Vec<&'a Path>,
     destination: Option<&'a Path>,
-    moved: F,
 }
 
 /// Moves each entry of `tree` that `listing` lacks, apart from the paths under `ignored`, to the same path below
-/// `destination`, which must not exist yet. Passes each path to `moved`. Without a destination, such an entry is an error.
+/// `destination`, which must not exist yet. Without a destination, such an entry is an error.
 pub fn set_aside(
     listing: &Listing,
     tree: &Path,
     ignored: &[impl AsRef<Path>],
     destination: Option<&Path>,
-    moved: impl FnMut(&Path),
 ) -> io::Result<()> {
     let ignored: Vec<&Path> = ignored.iter().map(AsRef::as_ref).collect();
     let published = listing.entries().map(|listed| digest(&listed.entry.path));
     let kept = published.chain(ignored.iter().copied().flat_map(Path::ancestors).map(key)).collect();
-    Sweep { kept, ignored, destination, moved }.visit(&File::open(tree)?, Path::new(""))
+    Sweep { kept, ignored, destination }.visit(&File::open(tree)?, Path::new(""))
 }
 
-impl<F: FnMut(&Path)> Sweep<'_, F> {
-    fn visit(&mut self, dir: &File, path: &Path) -> io::Result<()> {
+impl Sweep<'_> {
+    fn visit(&self, dir: &File, path: &Path) -> io::Result<()> {
         let mut added = Vec::new();
         for name in names_in::<Vec<OsString>>(dir)? {
             let child = path.join(&name);
@@ -64,7 +62,6 @@ impl<F: FnMut(&Path)> Sweep<'_, F> {
         with_writable(dir, || {
             for name in &added {
                 renameat(dir, name.as_os_str(), CWD, destination.join(name))?;
-                (self.moved)(&path.join(name));
             }
             Ok(())
         })
@@ -92,12 +89,11 @@ mod tests {
         symlink(at("outside"), at("tree/link")).unwrap();
         let shared = ["var/uploads", "link/logs"];
         let listing = Listing::default();
-        set_aside(&listing, &at("tree"), &shared, None, |_| {}).unwrap_err();
+        set_aside(&listing, &at("tree"), &shared, None).unwrap_err();
 
-        let mut moved = Vec::new();
         let aside = at("aside");
-        set_aside(&listing, &at("tree"), &shared, Some(&aside), |path| moved.push(path.to_owned())).unwrap();
-        assert_eq!(moved, [Path::new("var/cache")]);
+        set_aside(&listing, &at("tree"), &shared, Some(&aside)).unwrap();
+        assert!(!at("tree/var/cache").exists());
         for path in ["tree/var/uploads/a", "aside/var/cache/b", "tree/link/c"] {
             assert!(at(path).exists(), "{path}");
         }

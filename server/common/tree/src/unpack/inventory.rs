@@ -96,6 +96,13 @@ impl Inventory {
         Ok(drift)
     }
 
+    /// Adds the records of `later`, which count in a [`Lookup`] where both have a path.
+    #[must_use]
+    pub fn chain(mut self, later: Self) -> Self {
+        self.0.extend(later.0);
+        self
+    }
+
     pub fn from_bytes(bytes: &[u8]) -> Self {
         Self(bytes.as_chunks().0.as_chunks().0.to_vec())
     }
@@ -113,35 +120,55 @@ impl Lookup {
     /// Finds the published files of `tree` whose metadata has changed, for when their content is not at hand.
     pub fn touched(&self, tree: &Path) -> Option<Drift> {
         let mut drift: Option<Drift> = None;
-        let mut pending = vec![PathBuf::new()];
-        while let Some(dir) = pending.pop() {
-            for entry in fs::read_dir(tree.join(&dir)).into_iter().flatten().flatten() {
-                let path = dir.join(entry.file_name());
-                let Some((recorded, found)) =
-                    self.0.get(&digest(path.as_os_str().as_bytes())).zip(lstat(entry.path()).ok())
-                else {
-                    continue;
-                };
-                let kind = FileType::from_raw_mode(found.st_mode);
-                if kind.is_dir() {
-                    pending.push(path);
-                } else if kind.is_file() && *recorded != stamp(Some(&found)) {
+        visit_files(
+            tree,
+            |path| self.recorded(path).is_some(),
+            |path, found| {
+                if self.is_local(path, found, || true) {
                     drift
                         .get_or_insert_with(|| Drift { count: 0, first: path.to_string_lossy().into_owned() })
                         .count += 1;
                 }
-            }
-        }
+            },
+        );
         drift
     }
 
-    /// Returns the outermost part of a file's `path` that was not published, or all of it if the file was modified and
-    /// `is_last`, which means that no other release has the data.
-    pub fn local_part<'a>(&self, path: &'a Path, stat: &Stat, is_last: impl FnOnce() -> bool) -> Option<&'a Path> {
-        let recorded = |path: &Path| self.0.get(&digest(path.as_os_str().as_bytes()));
-        match recorded(path) {
-            Some(recorded) => (*recorded != stamp(Some(stat)) && is_last()).then_some(path),
-            None => path.ancestors().take_while(|dir| dir.file_name().is_some() && recorded(dir).is_none()).last(),
+    /// Records the files of `tree` that were added or modified, apart from the paths under `ignored`.
+    pub fn differences(&self, tree: &Path, ignored: &[impl AsRef<Path>]) -> Inventory {
+        let mut differences = Vec::new();
+        let is_included = |path: &Path| !ignored.iter().any(|ignored| path.starts_with(ignored));
+        visit_files(tree, is_included, |path, found| {
+            if self.is_local(path, found, || true) {
+                differences.push([digest(path.as_os_str().as_bytes()), stamp::of(found)]);
+            }
+        });
+        Inventory(differences)
+    }
+
+    /// Returns whether a file was added, or was modified and `is_last`, which means that no other release has the data.
+    pub fn is_local(&self, path: &Path, stat: &Stat, is_last: impl FnOnce() -> bool) -> bool {
+        self.recorded(path).is_none_or(|recorded| recorded != stamp::of(stat) && is_last())
+    }
+
+    fn recorded(&self, path: &Path) -> Option<Digest> {
+        self.0.get(&digest(path.as_os_str().as_bytes())).copied()
+    }
+}
+
+/// Visits the regular files of `tree`, by their relative paths. Enters only the directories that are included.
+fn visit_files(tree: &Path, is_included: impl Fn(&Path) -> bool, mut visit: impl FnMut(&Path, &Stat)) {
+    let mut pending = vec![PathBuf::new()];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(tree.join(&dir)).into_iter().flatten().flatten() {
+            let path = dir.join(entry.file_name());
+            let Some(Ok(found)) = is_included(&path).then(|| lstat(entry.path())) else { continue };
+            let kind = FileType::from_raw_mode(found.st_mode);
+            if kind.is_dir() {
+                pending.push(path);
+            } else if kind.is_file() {
+                visit(&path, &found);
+            }
         }
     }
 }

@@ -90,6 +90,11 @@ impl Deployment {
             .is_some_and(|it| it.args == systemctl_arguments("restart", &self.service.systemd.units))
     }
 
+    /// Returns whether its `reload` is meant to replace the processes of the former release.
+    pub(super) fn must_switch(&self) -> bool {
+        self.program(Step::Reload).is_some() && !self.service.reloads_in_place
+    }
+
     /// Returns the time after which the command of a step has failed. The time that units take to stop is not part of it.
     pub(super) fn timeout(&self, step: Step) -> Duration {
         if step == Step::Reload && !self.restarts_units() {
@@ -108,7 +113,8 @@ impl Deployment {
 
         let steps = [Step::Check, Step::Drain, Step::Reload, Step::Undrain];
         let commands = steps.into_iter().filter(|step| self.program(*step).is_some()).map(|step| self.timeout(step));
-        let checks = u32::from(service.health.is_some() || service.has_units()) + u32::from(service.ready.is_some());
+        let checks = u32::from(service.health.is_some() || service.has_units() || self.must_switch())
+            + u32::from(service.ready.is_some());
         // The last health check may begin just before the start-up deadline.
         let checks = service.timeout().saturating_mul(2 * checks);
         commands.chain([checks]).chain(service.connection_wait()).map(millis).fold(0, u64::saturating_add)

@@ -72,7 +72,7 @@ fn store(deployment: &Deployment) -> KnownDeployment {
         attributes: artifact.attributes,
         shared: artifact.shared.iter().map(|it| (it.path.clone(), it.is_directory)).collect(),
         has_hard_links: artifact.has_hard_links,
-        keeps_times: artifact.keeps_times,
+        keeps_times: artifact.renews_times == Some(false),
         is_canary: service.is_canary,
         after: artifact.after.iter().map(ToString::to_string).collect(),
         source: service.source.clone(),
@@ -104,7 +104,7 @@ fn restore(known: KnownDeployment) -> Option<Deployment> {
         reload: if known.reload == reload { None } else { program(known.reload) },
         shared: known.shared.into_iter().map(|(path, is_directory)| SharedPath { path, is_directory }).collect(),
         has_hard_links: known.has_hard_links,
-        keeps_times: known.keeps_times,
+        renews_times: known.keeps_times.then_some(false),
         attributes: known.attributes,
     });
     let service = Arc::new(Service {
@@ -112,6 +112,8 @@ fn restore(known: KnownDeployment) -> Option<Deployment> {
         source: known.source,
         artifacts: vec![Arc::clone(&artifact)],
         reload: program(reload),
+        // A deployment that is only known begins no trial.
+        reloads_in_place: false,
         stop: program(stop),
         health: check(known.health, known.health_url, known.health_options),
         ready: check(known.ready, known.ready_url, known.ready_options),

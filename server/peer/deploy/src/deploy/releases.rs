@@ -4,6 +4,7 @@
 //! live -> .live.releases/v8-1f2e3d4c
 //! .live.blobs/
 //! .live.releases/state.json
+//! .live.releases/v5-0c1d2e3f.displaced/
 //! .live.releases/v7-9a8b7c6d/
 //! .live.releases/v8-1f2e3d4c/
 //! .live.releases/v8-1f2e3d4c.index
@@ -152,12 +153,17 @@ pub(super) fn inventory_path(release: &Path) -> PathBuf {
     release.with_extension("inventory")
 }
 
+/// Returns the list of the files that `check` has written in a release. It exists only if there are any.
+pub(super) fn checked_path(release: &Path) -> PathBuf {
+    release.with_extension("checked")
+}
+
 /// Returns the copies or hard links that become the successor of a release.
 pub(super) fn spare_path(release: &Path) -> PathBuf {
     release.with_extension("next")
 }
 
-/// Returns the directory for changes that were undone in a release.
+/// Returns the directory for what was written in a release, which outlives it.
 pub(super) fn displaced_path(release: &Path) -> PathBuf {
     release.with_extension("displaced")
 }
@@ -245,7 +251,7 @@ impl Releases {
         Ok(())
     }
 
-    /// Deletes the symlink, the releases and the state. The shared data stays.
+    /// Deletes the symlink, the releases and the state. The shared data stays, and so does what was set aside.
     pub(super) fn delete_all(&self) -> Result<(), DeployError> {
         self.unlink()?;
         self.save(&State::default())?;

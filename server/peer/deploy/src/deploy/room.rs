@@ -1,5 +1,5 @@
-//! Frees disk space for a release or a download: first the early copies and spares of all deployments, then what one no
-//! longer runs.
+//! Frees disk space for a release or a download: first the early copies and spares of all deployments, then the release that
+//! one no longer runs, and last what services have written.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::FutureExt as _;
 use grapevine_base::blocking::spawn_blocking;
-use grapevine_base::free_space::{check_free_space, release_deleted};
+use grapevine_base::free_space::{self, Demand, Reclaim, Reservation, check_free_space, release_deleted};
 use grapevine_base::shutdown::Tasks;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::{TreeError, clones};
@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use crate::deploy::early_copies::EarlyCopies;
 use crate::deploy::error::DeployError;
-use crate::deploy::releases::{Releases, displaced_path, exposed_path, linked_release};
+use crate::deploy::releases::{Releases, exposed_path, linked_release};
 
 /// The inodes that stay free for a release's records, the state, the symlink and the next download.
 const KEEP_FREE_INODES: u64 = 32;
@@ -39,6 +39,22 @@ impl Space {
     pub(super) fn of_bytes(bytes: u64) -> Self {
         Self { bytes, inodes: 0 }
     }
+
+    fn plus(self, other: Self) -> Self {
+        Self { bytes: self.bytes + other.bytes, inodes: self.inodes + other.inodes }
+    }
+}
+
+/// What a release or a download needs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Need {
+    pub(super) space: Space,
+    /// The part of that which the caller writes itself.
+    pub(super) written_bytes: u64,
+    /// The content of a previous release that must stay.
+    pub(super) wanted: Option<ContentHash>,
+    /// Whether nothing smaller will do, so that it is worth the files that were set aside.
+    pub(super) is_least: bool,
 }
 
 /// The disk space of all deployments.
@@ -53,13 +69,15 @@ pub(super) struct Room {
 
 /// All functions block, except [`Self::request`].
 impl Room {
-    pub(super) fn new(keep_free_bytes: Option<u64>) -> Self {
-        Self {
+    pub(super) fn new(keep_free_bytes: Option<u64>) -> Arc<Self> {
+        let room = Arc::new(Self {
             keep_free_bytes,
             open: Mutex::default(),
             is_requested: AtomicBool::default(),
             early_copies: Arc::default(),
-        }
+        });
+        free_space::add_reclaimer(Arc::<Self>::downgrade(&room));
+        room
     }
 
     pub(super) fn open(&self, link: &Path) -> Result<Arc<Releases>, DeployError> {
@@ -81,22 +99,22 @@ impl Room {
         }
     }
 
-    fn delete_spares(&self) {
+    fn all(&self) -> Vec<Arc<Releases>> {
         let mut open = self.open.lock();
         open.retain(|_, releases| releases.strong_count() > 0);
-        let all: Vec<_> = open.values().filter_map(Weak::upgrade).collect();
-        drop(open);
-        for releases in all {
+        open.values().filter_map(Weak::upgrade).collect()
+    }
+
+    fn delete_spares(&self) {
+        for releases in self.all() {
             releases.delete_spare();
         }
     }
 
     /// Fails unless `needed` fits on the disk of `dir`. Early copies make way, so they never change the result.
     pub(super) fn check(&self, dir: &Path, needed: Space) -> io::Result<()> {
-        let check = || {
-            check_free_space(dir, needed.bytes, self.keep_free_bytes)?;
-            statvfs(dir).map_or(Ok(()), |disk| check_inodes(needed.inodes, disk.f_favail, disk.f_files))
-        };
+        let check =
+            || check_free_space(dir, needed.bytes, self.keep_free_bytes).and_then(|()| has_inodes(dir, needed, 0));
         check()
             .or_else(|_full| {
                 self.early_copies.discard_on(dir);
@@ -105,54 +123,109 @@ impl Room {
             .or_else(|full| if release_deleted(dir) { check() } else { Err(full) })
     }
 
-    /// Makes `needed` fit beside the releases, and writes nothing. Deletes the previous release only if that helps, and
-    /// unless it has the content `wanted`.
-    pub(super) fn make(
-        &self,
-        releases: &Releases,
-        needed: Space,
-        wanted: Option<ContentHash>,
-    ) -> Result<(), DeployError> {
-        let fits = |space| self.check(releases.path(), space).map_err(TreeError::io("unpack into", releases.path()));
-        if fits(needed).is_ok() {
-            return Ok(());
+    fn demand(&self, Need { space, written_bytes, .. }: Need) -> Demand {
+        let beside_bytes = space.bytes.saturating_sub(written_bytes);
+        Demand { size_bytes: written_bytes, beside_bytes, keep_free_bytes: self.keep_free_bytes }
+    }
+
+    /// Reserves space that nothing else needs.
+    pub(super) fn reserve_spare(&self, dir: &Path, need: Need) -> io::Result<Reservation> {
+        self.check(dir, need.space)?;
+        free_space::reserve_unclaimed(dir, self.demand(need))
+    }
+
+    fn reserve(&self, dir: &Path, need: Need) -> io::Result<Reservation> {
+        if has_inodes(dir, need.space, 0).is_err() {
+            self.reclaim(dir, &|| has_inodes(dir, need.space, 0).is_ok());
         }
-        self.delete_spares();
-        let state = releases.load()?;
-        let linked = linked_release(releases.link())?;
-        let live = state.releases.live.as_ref().map(|live| releases.dir(live));
-        let has_bytes = |bytes| check_free_space(releases.path(), bytes, self.keep_free_bytes).is_ok();
-        let helps = |dir: &Path| {
-            let freed = exclusive_space(dir, live.as_deref());
-            if freed == Space::default() || fits(needed).is_ok() {
-                return false;
+        let reservation = free_space::reserve(dir, self.demand(need))?;
+        has_inodes(dir, need.space, 0).map(|()| reservation)
+    }
+
+    /// Returns whether `needed` would fit with the space `freed`.
+    fn would_fit(&self, dir: &Path, needed: Space, freed: Space) -> bool {
+        let has_bytes = |bytes| check_free_space(dir, bytes, self.keep_free_bytes).is_ok();
+        if has_bytes(needed.bytes) {
+            has_inodes(dir, needed, freed.inodes).is_ok()
+        } else {
+            // XFS and ZFS make inodes from free blocks, so their count means nothing until there are some.
+            has_bytes(needed.bytes.saturating_sub(freed.bytes))
+        }
+    }
+
+    /// Reserves space beside the releases, and writes nothing. Deletes only what helps.
+    pub(super) fn make(&self, releases: &Releases, need: Need) -> Result<Reservation, DeployError> {
+        let dir = releases.path();
+        let reserve = || self.reserve(dir, need).map_err(TreeError::io("unpack into", dir));
+        if let Ok(reservation) = reserve() {
+            return Ok(reservation);
+        }
+
+        let previous = releases.dispensable(need.wanted)?;
+        let set_aside = if need.is_least { self.set_aside_on(dir) } else { Vec::new() };
+        let freed = previous.iter().chain(&set_aside).map(|(_, space)| *space).fold(Space::default(), Space::plus);
+        if !self.would_fit(dir, need.space, freed) {
+            return Ok(reserve()?);
+        }
+
+        if let Some((previous, _)) = previous {
+            info!("[Deploy] deleting {} to make room for a new release", previous.display());
+            releases.delete_release(&previous);
+        }
+        // That release may have had written files too, which are the newest.
+        for (files, _) in if need.is_least { self.set_aside_on(dir) } else { Vec::new() } {
+            if let Ok(reservation) = reserve() {
+                return Ok(reservation);
             }
-            if !has_bytes(needed.bytes) {
-                // XFS and ZFS make inodes from free blocks, so their count means nothing until there are some.
-                return has_bytes(needed.bytes.saturating_sub(freed.bytes));
-            }
-            statvfs(releases.path()).is_ok_and(|disk| {
-                check_inodes(needed.inodes, disk.f_favail.saturating_add(freed.inodes), disk.f_files).is_ok()
-            })
-        };
+            warn!("[Deploy] deleting the files that were set aside in {}, because the disk is full", files.display());
+            remove_tree(&files)?;
+        }
+        Ok(reserve()?)
+    }
+
+    /// Returns what all deployments have set aside on the disk of `dir`, oldest first, each with its space.
+    fn set_aside_on(&self, dir: &Path) -> Vec<(PathBuf, Space)> {
+        let device = |dir: &Path| dir.metadata().ok().map(|found| found.dev());
+        let mut all: Vec<_> = self.all().iter().flat_map(|releases| releases.set_aside()).collect();
+        all.retain(|(_, files)| device(files) == device(dir));
+        all.sort();
+        all.into_iter().map(|(_, files)| (files.clone(), unshared_space(&files, |_, _| false))).collect()
+    }
+}
+
+impl Reclaim for Room {
+    fn reclaim(&self, dir: &Path, fits: &dyn Fn() -> bool) {
+        self.early_copies.discard_on(dir);
+        if !fits() {
+            self.delete_spares();
+        }
+    }
+}
+
+impl Releases {
+    /// Returns the previous release and its space, unless it is still needed or has the content `wanted`.
+    fn dispensable(&self, wanted: Option<ContentHash>) -> Result<Option<(PathBuf, Space)>, DeployError> {
+        let state = self.load()?;
+        let linked = linked_release(self.link())?;
         let is_needed = |old: &Release| {
             linked.as_deref() == Some(old.dir.as_ref())
                 || state.replaced.as_ref() == Some(old)
                 || Some(old.content) == wanted
-                || exposed_path(&releases.dir(old)).exists()
+                || exposed_path(&self.dir(old)).exists()
         };
-        let previous = state.releases.previous.as_ref().filter(|old| !is_needed(old)).map(|old| releases.dir(old));
+
         // Loading the state omits a release that is gone.
-        for previous in Releases::vacant(previous.into_iter().filter(|dir| helps(dir)).collect()) {
-            info!("[Deploy] deleting {} to make room for a new release", previous.display());
-            releases.delete_release(&previous);
-        }
-        if let Some(displaced) = live.as_deref().map(displaced_path).filter(|dir| helps(dir)) {
-            warn!("[Deploy] deleting the modified files in {} to make room for a new release", displaced.display());
-            remove_tree(&displaced)?;
-        }
-        Ok(fits(needed)?)
+        let previous = state.releases.previous.iter().filter(|old| !is_needed(old)).map(|old| self.dir(old));
+        let live = state.releases.live.as_ref().map(|live| self.dir(live));
+        Ok(Self::vacant(previous.collect()).pop().map(|dir| {
+            let space = exclusive_space(&dir, live.as_deref());
+            (dir, space)
+        }))
     }
+}
+
+fn has_inodes(dir: &Path, needed: Space, freed: u64) -> io::Result<()> {
+    statvfs(dir).map_or(Ok(()), |disk| check_inodes(needed.inodes, disk.f_favail.saturating_add(freed), disk.f_files))
 }
 
 fn check_inodes(needed: u64, free: u64, total: u64) -> io::Result<()> {

@@ -30,6 +30,8 @@ pub struct Service {
     pub artifacts: Vec<Arc<Artifact>>,
     /// Makes the program use the linked releases.
     pub reload: Option<Program>,
+    /// Whether its process stays in the release that it has started in, and still serves the linked one.
+    pub reloads_in_place: bool,
     /// Ends the program when the service is removed.
     pub stop: Option<Program>,
     /// Succeeds while the service works.
@@ -69,8 +71,8 @@ pub struct Artifact {
     pub shared: Vec<SharedPath>,
     /// Whether nothing writes to the releases, which may then share their files.
     pub has_hard_links: bool,
-    /// Whether a swap leaves the times of the files alone, because `check` has recorded them.
-    pub keeps_times: bool,
+    /// Whether a swap gives changed files a new time. By default it does, unless `check` may have recorded theirs.
+    pub renews_times: Option<bool>,
     pub attributes: Attributes,
 }
 
@@ -127,6 +129,7 @@ impl Service {
                 source,
                 artifacts: _,
                 reload,
+                reloads_in_place,
                 stop,
                 health,
                 ready,
@@ -140,7 +143,7 @@ impl Service {
                 lack,
             } = service;
             (
-                (name, source, policy, is_canary, removal, lack),
+                (name, source, reloads_in_place, policy, is_canary, removal, lack),
                 [reload, stop, drain, undrain],
                 [health, ready],
                 timeout,
@@ -236,7 +239,7 @@ impl Artifact {
             reload: None,
             shared: Vec::new(),
             has_hard_links: false,
-            keeps_times: false,
+            renews_times: None,
             attributes: Attributes::default(),
         }
     }

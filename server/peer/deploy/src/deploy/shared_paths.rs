@@ -212,7 +212,7 @@ impl Linker<'_> {
         let is_local = || {
             let found = load_inventory(self.release).zip(lstat(&inside).ok());
             found.is_some_and(|(inventory, stat)| {
-                inventory.into_lookup().local_part(&shared.path, &stat, || stat.st_nlink == 1).is_some()
+                inventory.into_lookup().is_local(&shared.path, &stat, || stat.st_nlink == 1)
             })
         };
         let is_inside_link = shared.path.ancestors().any(|outer| self.is_linked(outer));

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use grapevine_base::error_chain::explain;
+use grapevine_base::free_space::Reservation;
 use grapevine_control::wire::deploy_state::State;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::unpack::kept::Kept;
@@ -24,7 +25,7 @@ use crate::deploy::error::DeployError;
 use crate::deploy::releases::{
     Releases, create_private, index_path, load_index, load_kept, releases_in, scratch_path, spare_path,
 };
-use crate::deploy::room::{Room, Space};
+use crate::deploy::room::{Need, Room, Space};
 use crate::deploy::seeds::unseed;
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::service::Artifact;
@@ -39,6 +40,8 @@ const DIRECTORY_BYTES: u64 = 4096;
 
 /// The work of filling a spare with copies, which may take long.
 pub(super) struct Filling {
+    // Before the lock, so that whoever has waited for that finds the space free.
+    _space: Reservation,
     _lock: OwnedMutexGuard<()>,
     live: Kept,
     goal: Goal,
@@ -78,23 +81,26 @@ impl Releases {
             live.filter(|live| live.is_directory && pending.is_none() && trial.is_none()).map(|it| self.dir(&it));
         let live = live.filter(|live| !spare_path(live).exists() && !clones::are_supported(self.path()));
         let live = live.and_then(|live| load_kept(&live));
-        let is_worthwhile = |live: &Kept| {
-            let size_bytes = live.index.manifest.size_bytes();
+        let reserve = |live: &Kept| {
+            let written_bytes = live.index.manifest.size_bytes();
             let entries = live.index.listing.entries().count();
-            let is_large = size_bytes >= MIN_COPIED_BYTES || entries > MIN_COPIED_ENTRIES;
+            let is_worthwhile = (written_bytes >= MIN_COPIED_BYTES || entries > MIN_COPIED_ENTRIES)
+                && match &previous {
+                    Some(previous) => spare::is_worthwhile(&live.index.listing, &live.dir, &self.dir(previous)),
+                    None => has_no_main_file(live.index.listing.entries().map(|it| it.entry.size_bytes())),
+                };
+
             // The next version must fit too.
             let copies = if unused.is_empty() { 2 } else { 1 };
-            let needed = Space { bytes: size_bytes.saturating_mul(copies), inodes: entries as u64 * copies };
-            is_large
-                && room.check(self.path(), needed).is_ok()
-                && match previous {
-                    Some(previous) => spare::is_worthwhile(&live.index.listing, &live.dir, &self.dir(&previous)),
-                    None => has_no_main_file(live.index.listing.entries().map(|it| it.entry.size_bytes())),
-                }
+            let space = Space { bytes: written_bytes.saturating_mul(copies), inodes: entries as u64 * copies };
+            is_worthwhile
+                .then(|| room.reserve_spare(self.path(), Need { space, written_bytes, ..Need::default() }))?
+                .ok()
         };
         let has_content = |goal: &Goal| live.as_ref().is_some_and(|live| live.index.manifest.content() == goal.content);
-        let goal = goal
-            .filter(|goal| !artifact.has_hard_links && has_content(goal) && live.as_ref().is_some_and(is_worthwhile));
+        let goal = goal.filter(|goal| !artifact.has_hard_links && has_content(goal));
+        let goal = goal.and_then(|goal| Some((goal, reserve(live.as_ref()?)?)));
+
         unused.sort_by_cached_key(|release| unpacked_at(release));
         let donor = goal.as_ref().and_then(|_| unused.pop());
         // The rest of the deletion touches nothing that the sequence does.
@@ -103,7 +109,7 @@ impl Releases {
             self.delete_release(release);
         }
         match (live, goal) {
-            (Some(live), Some(goal)) => Ok(Some(Filling { _lock: lock, live, goal, donor })),
+            (Some(live), Some((goal, space))) => Ok(Some(Filling { _space: space, _lock: lock, live, goal, donor })),
             (Some(live), None) if artifact.has_hard_links => self.link_spare(&live, room).map(|()| None),
             _ => Ok(None),
         }
@@ -112,7 +118,9 @@ impl Releases {
     fn link_spare(&self, Kept { dir, index }: &Kept, room: &Room) -> Result<(), DeployError> {
         if index.listing.entries().nth(MIN_LINKED_ENTRIES).is_some() {
             let dirs = index.listing.entries().filter(|listed| listed.entry.kind == Kind::Directory).count() as u64;
-            room.check(self.path(), Space { bytes: dirs * DIRECTORY_BYTES, inodes: dirs })?;
+            let space = Space { bytes: dirs * DIRECTORY_BYTES, inodes: dirs };
+            let _space =
+                room.reserve_spare(self.path(), Need { space, written_bytes: space.bytes, ..Need::default() })?;
             create_private(&spare_path(dir))?;
             skeleton::fill(&spare_path(dir), dir, &index.listing)?;
         }

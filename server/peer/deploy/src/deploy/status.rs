@@ -87,6 +87,7 @@ pub(super) enum Warning {
     DisabledUnit,
     NoCheck,
     MisplacedFile,
+    SetAside,
 }
 
 impl Slot {
@@ -195,8 +196,10 @@ impl Statuses {
     /// Returns whether the summary has changed. A warning about a service applies to all its names.
     pub(super) fn set_warning(&mut self, own: &Deployment, subject: Warning, text: Option<String>) -> bool {
         let text = text.map(|text| truncated(&printable(&text), MAX_DEFINITION_BYTES).to_owned());
-        let applies =
-            |it: &Deployment| it.is_same(own) || (subject != Warning::OldProcess && it.service.is_same(&own.service));
+        let applies = |it: &Deployment| {
+            it.is_same(own)
+                || (!matches!(subject, Warning::OldProcess | Warning::SetAside) && it.service.is_same(&own.service))
+        };
 
         let mut has_changed = false;
         for slot in self.slots.values_mut().filter(|slot| applies(&slot.deployment)) {

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use grapevine_base::free_space::Reservation;
 use grapevine_blob::{Blob, directory};
 use grapevine_tree::unpack::Plan;
 use grapevine_tree::unpack::content::{Content, DiskCost, Reuse};
@@ -18,15 +19,15 @@ use shared::wire::deployment::{Attributes, Release};
 use tracing::warn;
 
 use crate::deploy::error::DeployError;
-use crate::deploy::prune::set_aside_additions;
 use crate::deploy::releases::{
     Releases, create_private, index_path, inventory_path, linked_path, linked_release, load_index, load_inventory,
     load_kept, placed_root, releases_path, spare_path,
 };
 use crate::deploy::repair::written_by;
-use crate::deploy::room::{Room, Space, unlinked_bytes};
+use crate::deploy::room::{Need, Room, Space, unlinked_bytes};
 use crate::deploy::sequence::host::Goal;
 use crate::deploy::service::Artifact;
+use crate::deploy::written::record_check;
 use crate::stored_blob;
 
 /// A release that is complete, and not live yet.
@@ -85,7 +86,7 @@ impl Releases {
         let written = base.iter().flat_map(|base| written_by(base, goal.content));
         let plan =
             Plan::with_index(self.content(blob.clone(), goal, artifact)?.copying(written), base.as_deref(), index)?;
-        let copies = self.make_room(plan.cost(), base.as_deref(), artifact, room, terms)?;
+        let (copies, _space) = self.make_room(plan.cost(), base.as_deref(), artifact, room, terms)?;
         let reuse = if copies == Copies::Fit { Reuse::Copy } else { Reuse::Link };
         let version = goal.update.version;
         let release = Release {
@@ -137,7 +138,7 @@ impl Releases {
         artifact: &Artifact,
         room: &Room,
         terms: Terms,
-    ) -> Result<Copies, DeployError> {
+    ) -> Result<(Copies, Reservation), DeployError> {
         let has_clones = clones::are_supported(self.path());
         let copied_bytes = if has_clones { 0 } else { reused_bytes };
         let reserve_bytes = if has_large_file && !has_clones { terms.reserve_bytes } else { 0 };
@@ -148,13 +149,15 @@ impl Releases {
                 // The base can make way for that download.
                 needed.bytes -= base.map_or(0, unlinked_bytes).min(reserve_bytes);
             }
-            if room.make(self, needed, None).is_ok() {
-                return Ok(Copies::Fit);
+            let copies = Need { space: needed, written_bytes: written_bytes + copied_bytes, ..Need::default() };
+            if let Ok(space) = room.make(self, copies) {
+                return Ok((Copies::Fit, space));
             }
         }
 
-        room.make(self, Space { bytes: written_bytes, inodes: entries - linkable_entries }, None)?;
-        Ok(Copies::Omitted { needed: (!artifact.has_hard_links).then_some(needed) })
+        let space = Space { bytes: written_bytes, inodes: entries - linkable_entries };
+        let space = room.make(self, Need { space, written_bytes, wanted: None, is_least: true })?;
+        Ok((Copies::Omitted { needed: (!artifact.has_hard_links).then_some(needed) }, space))
     }
 
     /// Says why the linked release has hard links, unless the deployment asks for them.
@@ -180,7 +183,7 @@ impl Releases {
         // A path may have become shared since, and have data of its own.
         let is_linked = |path| dir.join(path).symlink_metadata().ok().is_none_or(|found| found.is_symlink());
         let is_unchanged = artifact.shared.iter().all(is_linked) && !self.is_stale(&unpacked, artifact);
-        (is_unchanged && set_aside_additions(&dir, &unpacked.listing, artifact)).then_some(unpacked)
+        (is_unchanged && self.clear_additions(&dir, &unpacked.listing, artifact)).then_some(unpacked)
     }
 
     pub(super) fn is_stale(&self, unpacked: &Unpacked, artifact: &Artifact) -> bool {
@@ -216,6 +219,10 @@ impl Releases {
         artifact: &Artifact,
     ) -> Result<(), DeployError> {
         let dir = self.dir(release);
+        if artifact.check.is_some() {
+            record_check(&dir, listing, artifact).map_err(TreeError::io("inspect", &dir))?;
+        }
+
         let is_untouched = artifact.check.is_none() && artifact.shared.is_empty();
         let inventory = if is_untouched { Inventory::of(listing) } else { Inventory::take(listing, &dir) };
         let path = inventory_path(&dir);

@@ -22,8 +22,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::deploy::deployment::Deployment;
 use crate::deploy::error::{DeployError, command_message};
-use crate::deploy::releases::{Releases, linked_release, shared_path};
-use crate::deploy::room::{Room, Space};
+use crate::deploy::releases::{Releases, checked_path, linked_release, shared_path};
+use crate::deploy::room::{Need, Room, Space};
 use crate::deploy::sequence::host::{Fault, Goal, GroupHost, Host, Link, Repair, Report, RoomRequest, Task, Wanted};
 use crate::deploy::sequence::{Member, Sequence};
 use crate::deploy::service::{Artifact, HealthCheck, Program};
@@ -145,6 +145,12 @@ impl Worker {
         let fill = move || releases.fill_spare(&filling, &artifact, || shutdown.is_cancelled());
         self.deployer.tasks.spawn(spawn_blocking(fill).map(drop));
         Ok(())
+    }
+
+    async fn review_set_aside(&self) {
+        if let Ok(found) = self.on_disk(|releases, _| Ok(releases.describe_set_aside())).await {
+            self.deployer.report_warning(&self.deployment, Warning::SetAside, found);
+        }
     }
 
     /// Performs a task that may change the conditions of the deployment.
@@ -279,7 +285,7 @@ impl Host for Worker {
             linked_release(&artifact.path)?;
             let _held = known.filter(|releases| releases.is_current());
             let releases = room.open(&artifact.path)?;
-            Ok((releases.load()?, releases.link_problem(&artifact), releases))
+            Ok((releases.load()?, releases.link_problem(&artifact), releases.describe_set_aside(), releases))
         };
         let opened = self.deployer.blocking(open).await;
         if let Ok((state, ..)) = &opened {
@@ -287,9 +293,10 @@ impl Host for Worker {
         }
         self.deployer.report_duplicates(self.index, self.deployment.name());
 
-        let (state, problem, releases) = opened?;
+        let (state, problem, set_aside, releases) = opened?;
         *self.releases.lock() = Some(releases);
         self.deployer.report_problem(self.index, ConditionCode::Linked, problem);
+        self.deployer.report_warning(&self.deployment, Warning::SetAside, set_aside);
         Ok(state)
     }
 
@@ -346,11 +353,16 @@ impl Host for Worker {
     }
 
     async fn review_processes(&self) {
-        if self.deployment.program(Step::Reload).is_some()
+        if self.deployment.must_switch()
             && let Ok(found) = self.on_disk(|releases, _| Ok(releases.describe_old_process())).await
         {
             self.deployer.report_warning(&self.deployment, Warning::OldProcess, found);
         }
+    }
+
+    async fn check_switch(&self) -> Result<(), Fault> {
+        let found = self.on_disk(|releases, _| Ok(releases.describe_old_listener())).await;
+        found.ok().flatten().map_or(Ok(()), |message| Err(Fault::new(Step::Reload, &message)))
     }
 
     async fn perform(&self, task: Task<Arc<Unpacked>>) -> Result<(), String> {
@@ -372,9 +384,13 @@ impl Host for Worker {
             }
             Task::MakeRoom(RoomRequest { content, bytes, .. }) => {
                 let room = Arc::clone(&self.deployer.room);
-                self.on_disk(move |releases, _| room.make(releases, Space::of_bytes(bytes), content)).await?;
+                let need = Need { space: Space::of_bytes(bytes), written_bytes: 0, wanted: content, is_least: true };
+                self.on_disk(move |releases, _| room.make(releases, need).map(drop)).await?;
             }
-            Task::Prune(None) => self.tidy().await?,
+            Task::Prune(None) => {
+                self.tidy().await?;
+                self.review_set_aside().await;
+            }
             // It would cost a search for damage that no command can have done.
             Task::Expose(_) if self.deployment.artifact.check.is_none() => {}
             Task::Secure(_) | Task::Share(_) | Task::Inherit(_) if self.deployment.artifact.shared.is_empty() => {}
@@ -417,7 +433,8 @@ fn perform(task: Task<Arc<Unpacked>>, releases: &Releases, artifact: &Artifact) 
         Task::Swap(Some(release)) => {
             // A full disk must not prevent a revert.
             drop(releases.expose(&release));
-            if artifact.keeps_times { releases.swap(&release) } else { releases.swap_with_new_times(&release) }
+            let renews_times = artifact.renews_times.unwrap_or_else(|| !checked_path(&releases.dir(&release)).exists());
+            if renews_times { releases.swap_with_new_times(&release) } else { releases.swap(&release) }
         }
         Task::Swap(None) => releases.unlink(),
         Task::Prune(prepared) => releases.prune(prepared.as_ref()),

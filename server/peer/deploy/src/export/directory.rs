@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cap_std::fs::{Dir, Metadata, MetadataExt as _, OpenOptions, OpenOptionsExt as _};
-use grapevine_base::free_space::check_free_space;
+use grapevine_base::free_space::{Demand, Reservation, reserve};
 use grapevine_base::os;
 use grapevine_blob::Blob;
 use grapevine_tree::attributes;
@@ -146,7 +146,7 @@ impl ExportDir {
             return Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?));
         }
         let blob = stored_blob::open_any(blobs, &copy.content)?;
-        check_free_space(&self.root.path.join(&copy.path.owner), blob.size_bytes(), self.options.keep_free_bytes)?;
+        let _space = self.reserve(copy, blob.size_bytes())?;
         let has_model = self.root.dir.symlink_metadata(like.to_string()).is_ok_and(|found| found.is_file());
         // The content stays private until it has the old file's permissions.
         let new_mode = if is_private { 0o660 } else { 0o666 };
@@ -160,6 +160,11 @@ impl ExportDir {
         }
         file.sync_all()?;
         Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?))
+    }
+
+    fn reserve(&self, copy: &FileCopy, size_bytes: u64) -> io::Result<Reservation> {
+        let demand = Demand { size_bytes, keep_free_bytes: self.options.keep_free_bytes, ..Demand::default() };
+        reserve(&self.root.path.join(&copy.path.owner), demand)
     }
 
     /// Returns the verified, read-only blob if it should be linked into `dir` rather than copied.

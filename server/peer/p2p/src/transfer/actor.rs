@@ -239,6 +239,7 @@ impl Actor {
         }
         self.adjust_extra_connections(now);
         self.yield_prefetched_space();
+        self.follow_reservations(now);
         self.plan_if_due(now);
         for (source, message) in self.announcer.due(now) {
             self.send(source, message);

@@ -42,7 +42,7 @@ pub(super) struct Placement {
 impl Placement {
     pub(super) fn room_bytes(&self) -> u64 {
         let space = FreeSpace::of(self.destination.dir(), self.keep_free_bytes);
-        space.map_or(u64::MAX, |space| space.free_bytes.saturating_sub(space.keep_free_bytes))
+        space.map_or(u64::MAX, FreeSpace::available_bytes)
     }
 }
 

@@ -149,11 +149,31 @@ impl<H: Host> Sequence<H> {
             if self[check].is_overdue(now_ms) {
                 self[check].doubt();
                 self[check].found = self[check].found.min(Found::Nothing);
-            } else if !self[runner].service().has_health() && now_ms >= self.due_ms(check, runner, &urgency) {
+            } else if !self.has_work(runner)
+                && self[check].run.is_none()
+                && now_ms >= self.due_ms(check, runner, &urgency)
+            {
                 ended.push(Ended { check, runner, started_ms: now_ms, results: (Ok(()), None) });
             }
         }
         self.note_results(ended);
+    }
+
+    /// Returns the candidates of a service whose trials must show that `reload` has replaced its processes. A revert or a
+    /// rollback must never fail for that.
+    fn switching(&self, runner: Id) -> impl Iterator<Item = &Member<H>> {
+        let is_switching = |it: &&Member<H>| {
+            it.soak_ms().is_some()
+                && it.linked_rollout().is_some()
+                && it.leaving().is_none()
+                && it.deployment.must_switch()
+        };
+        self.sharing_check(runner).map(|id| &self[id]).filter(is_switching)
+    }
+
+    /// Returns whether the check has anything to run.
+    fn has_work(&self, runner: Id) -> bool {
+        self[runner].service().has_health() || self.switching(runner).next().is_some()
     }
 
     fn start(&self, runner: Id) -> Option<BoxFuture<'static, Results>> {
@@ -162,10 +182,16 @@ impl<H: Host> Sequence<H> {
         let runs_ready =
             self[runner].service().ready.is_some() && (self.state.phase >= Phase::Undrained || !self.is_starting);
         let deadline_ms = self.now_ms().saturating_add(millis(self[runner].service().timeout()));
+        let switching: Vec<_> = self.switching(runner).map(|member| Arc::clone(&member.host)).collect();
+
         Some(Box::pin(async move {
             let health = async {
                 let result = host.run(Step::Health, &release, pending()).await;
-                result.map_err(|fault| Fault { has_timed_out: host.now_ms() >= deadline_ms, ..fault })
+                result.map_err(|fault| Fault { has_timed_out: host.now_ms() >= deadline_ms, ..fault })?;
+                for host in &switching {
+                    host.check_switch().await?;
+                }
+                Ok::<_, Fault>(())
             };
             let ready = OptionFuture::from(runs_ready.then(|| host.run(Step::Ready, &release, pending())));
             match select(pin!(health), pin!(ready)).await {
@@ -184,7 +210,7 @@ impl<H: Host> Sequence<H> {
         let running = self.facts().running_checks().to_vec();
         for &(check, runner) in &running {
             let due_ms = self.due_ms(check, runner, &urgency);
-            if self[check].run.is_none() && now_ms >= due_ms && self[runner].service().has_health() {
+            if self[check].run.is_none() && now_ms >= due_ms && self.has_work(runner) {
                 self[check].run =
                     self.start(runner).map(|it| Run { results: it.into(), started_ms: now_ms, watched_ms: now_ms });
                 self[check].unanswered_since_ms.get_or_insert(now_ms);

@@ -71,6 +71,8 @@ pub trait Host: Send + Sync + 'static {
     fn drift(&self, live: &Release, goal: Option<&Goal>) -> impl Future<Output = Result<Option<Drift>, String>> + Send;
     /// Warns if the service still runs in another release than the linked one, which has passed.
     fn review_processes(&self) -> impl Future<Output = ()> + Send;
+    /// Fails while a process listens in an earlier release, and none runs in the linked one.
+    fn check_switch(&self) -> impl Future<Output = Result<(), Fault>> + Send;
     fn perform(&self, task: Task<Self::Unpacked>) -> impl Future<Output = Result<(), String>> + Send;
     /// Waits for the open connections of a drained port, if the deployment has one. Once `hurry` completes, that takes at most
     /// a moment.

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cap_std::fs::Dir;
-use grapevine_base::free_space::check_free_space;
 use grapevine_base::os;
 use grapevine_tree::bulk_sync;
 use rustix::fs::{Mode, fstat};
@@ -44,7 +43,7 @@ impl ExportDir {
 
     fn unnamed_copy(&self, dir: &Dir, copy: &FileCopy, blobs: &[Arc<Path>]) -> io::Result<File> {
         let blob = stored_blob::open_any(blobs, &copy.content)?;
-        check_free_space(&self.root.path.join(&copy.path.owner), blob.size_bytes(), self.options.keep_free_bytes)?;
+        let _space = self.reserve(copy, blob.size_bytes())?;
         let file = os::create_unnamed(dir, Path::new("."), Mode::from_raw_mode(0o666))?;
         copy_verified(&blob, &file, &copy.content, blobs).map(|()| file)
     }

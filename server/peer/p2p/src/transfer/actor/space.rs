@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
+use grapevine_base::free_space::Claim;
 use grapevine_blob::placed::Placed;
 use shared::content::io::Input;
 use shared::content::manifest::Manifest;
@@ -27,9 +28,23 @@ type PartialSizes = BTreeMap<ManifestHash, u64>;
 pub(super) struct Space {
     pub(super) budget: SpaceBudget,
     pub(super) checked_at: Option<Instant>,
+    claim: Claim,
+    claimed_bytes: u64,
 }
 
 impl Actor {
+    /// Tells the owner of the disk what the running downloads need, and pauses those whose space it has given away.
+    pub(super) fn follow_reservations(&mut self, now: Instant) {
+        if self.space.claim.is_displaced() && !self.fetcher.is_idle() {
+            self.update_space_budget(now);
+        }
+
+        let needed_bytes = self.fetcher.active().filter_map(|name| self.fetcher.space_needed(name)).sum();
+        if std::mem::replace(&mut self.space.claimed_bytes, needed_bytes) != needed_bytes {
+            self.space.claim.set(&self.inventory.blob_dir.dir(), needed_bytes);
+        }
+    }
+
     /// Measures the partial files and the space left, and passes both to the fetcher.
     pub(super) fn update_space_budget(&mut self, now: Instant) -> PartialSizes {
         self.space.checked_at = Some(now);

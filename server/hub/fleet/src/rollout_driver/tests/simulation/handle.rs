@@ -303,6 +303,10 @@ impl Host for Handle {
 
     async fn review_processes(&self) {}
 
+    async fn check_switch(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     async fn perform(&self, task: Task<String>) -> Result<(), String> {
         self.step(0, if matches!(task, Task::Save(_) | Task::Prune(_)) { 200 } else { 0 }).await;
         self.0.lock().perform(&self.1, task);
