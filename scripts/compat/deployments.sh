@@ -93,7 +93,9 @@ publish_and_deploy() {
     reports 'map(.version) | sort == [1, 2, 3, 4]' "$other" history site
     reports 'map(.filename) == ["site"]' "$other" ls
     reports 'map(.state) == ["online", "online"]' "$other" machines
-    client "$other" rm site >>client.log
+    client "$other" push site/index.html --name spare >>client.log
+    client "$other" rm spare >>client.log
+    api '/names/site?force=true' -X DELETE
     reports '. == []' "$other" ls
     stop first bridge server
 }

@@ -144,7 +144,7 @@ pub enum Command {
     )]
     Diff(Diff),
     /// Delete an artifact and all its versions.
-    #[command(after_help = "Machines that deploy it keep their live release.\n\n\
+    #[command(after_help = "Exits with status 2 if machines deploy it, even offline ones.\n\n\
         Examples:\n  grapevine rm web/nginx")]
     Rm(Remove),
     /// Show a service's health, or which machines have an artifact.

@@ -1,6 +1,7 @@
 //! Reusable components. They take signals and callbacks, and only [`rollout`] makes API requests.
 
 pub mod badge;
+pub(crate) mod checkbox;
 pub(crate) mod confirm;
 pub mod dropdown;
 pub mod file_row;

@@ -55,12 +55,13 @@ pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError
     Ok(FilePage { files: decode(&response).await?, next })
 }
 
-/// Deletes a file, provided `version` is still its latest version.
+/// Deletes a file, provided `version` is still its latest version. If machines deploy it, the server demands `force`.
 ///
 /// # Errors
 /// Fails if the server is unreachable or rejects the request.
-pub async fn delete_file(user: &UserId, id: &str, version: Version) -> Result<(), RestError> {
-    let request = ApiRequest::new("DELETE", &file_path(id), user).with_header("if-match", format!("\"{version}\""));
+pub async fn delete_file(user: &UserId, id: &str, version: Version, force: bool) -> Result<(), RestError> {
+    let path = file_path(id) + if force { "?force=true" } else { "" };
+    let request = ApiRequest::new("DELETE", &path, user).with_header("if-match", format!("\"{version}\""));
     request.send().await.map(drop)
 }
 

@@ -46,13 +46,13 @@ impl Session {
         self.client.names(prefix).try_collect().await
     }
 
-    /// Deletes `name` and returns its last version.
+    /// Deletes `name` and returns its last version. If machines deploy it, the server demands `force`.
     ///
     /// # Errors
     /// Fails if a request fails, the name does not exist, or it gains a version meanwhile.
-    pub async fn remove(&self, name: &Name) -> Result<FileOut, PublishError> {
+    pub async fn remove(&self, name: &Name, force: bool) -> Result<FileOut, PublishError> {
         let latest = self.latest(name).await?;
-        match self.client.delete_name(name, &latest).await {
+        match self.client.delete_name(name, &latest, force).await {
             // An attempt whose response was lost has deleted it.
             Err(error) if error.is_not_found() => Ok(latest),
             deleted => Ok(deleted.map(|()| latest)?),

@@ -126,6 +126,9 @@ pub struct Remove {
     /// Artifact to delete or, for an admin, `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_RM_NAME")]
     pub name: Name,
+    /// Delete it although machines deploy it. They keep their live release, but no new machine can get it.
+    #[arg(long, env = "GRAPEVINE_RM_FORCE")]
+    pub force: bool,
     #[command(flatten)]
     pub common: NameFlags,
 }

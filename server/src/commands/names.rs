@@ -169,9 +169,9 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     Ok(())
 }
 
-pub(super) async fn remove(Remove { name, common }: Remove) -> anyhow::Result<()> {
+pub(super) async fn remove(Remove { name, force, common }: Remove) -> anyhow::Result<()> {
     let (session, name) = address(&common, name, Access::Delete).await?;
-    let file = session.remove(&name).await.map_err(classify)?;
+    let file = session.remove(&name, force).await.map_err(classify)?;
     let mut out = Output::default();
     Ok(if common.json { print::json(&file, &mut out) } else { print::removed(&file, &mut out) }?)
 }

@@ -120,7 +120,7 @@ pub(crate) async fn only_readers_get_a_name_through_its_whole_life(fleet: &Fleet
     teams.workspace.run("rollback tls --to 2 --wait 1m");
     teams.wait_for_key("db-1/live", "2").await;
     teams.workspace.run("policy tls --clear");
-    teams.workspace.run("rm tls");
+    teams.workspace.run("rm tls --force");
     versions.push(teams.push("4", " --wait 1m"));
     teams.wait_for_key("db-1/live", "4").await;
 

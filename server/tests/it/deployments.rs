@@ -10,6 +10,7 @@ use grapevine_testbed::node::Node;
 
 mod bad_input;
 mod crashes;
+mod deletion;
 mod groups;
 mod lifecycle;
 pub(crate) mod live_versions;

@@ -7,6 +7,9 @@ use crate::json;
 
 /// The publishing dialog's label for `push --again`.
 pub const AGAIN: &str = "Publish again what a rollback has withdrawn";
+/// The deletion prompt's label for `rm --force`.
+pub const FORCE: &str = "Delete although machines deploy it";
+const DEPLOYED: &str = "urn:grapevine:problem:deployed";
 const WITHDRAWN: &str = "urn:grapevine:problem:withdrawn";
 
 /// Error from a REST request or the browser operation around it.
@@ -54,8 +57,11 @@ impl Permissions {
 /// Converts an HTTP error response to a [`RestError`], using the body's problem detail if it has one.
 pub fn response_error(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
-        Ok(problem) if problem.kind == WITHDRAWN => format!("{}. In the dashboard, select \"{AGAIN}\"", problem.detail),
-        Ok(problem) => problem.detail,
+        Ok(Problem { kind, detail, .. }) => match kind.as_str() {
+            WITHDRAWN => format!("{detail}. In the dashboard, select \"{AGAIN}\""),
+            DEPLOYED => format!("{detail}. In the dashboard, select \"{FORCE}\""),
+            _ => detail,
+        },
         Err(_not_a_problem) => format!("the server returned status {status}"),
     };
     RestError::Refused { status, detail }

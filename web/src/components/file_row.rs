@@ -1,5 +1,6 @@
 //! A row of the file list, and the file actions it shares with the file detail view.
 
+use dashboard::api::FORCE;
 use dashboard::format;
 use dashboard::releases::rollout_warning;
 use dashboard::route::Tab;
@@ -12,6 +13,7 @@ use shared::wire::directory;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
+use crate::components::checkbox::checkbox;
 use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{Part, click, flag, memo, part, text};
@@ -27,7 +29,8 @@ pub struct FileActions {
     pub replace: UnsyncCallback<(FileOut, File)>,
     /// Shares the file with the named user.
     pub share: Callback<(FileOut, String)>,
-    pub delete: Callback<FileOut>,
+    /// With `true`, also if machines deploy the file.
+    pub delete: Callback<(FileOut, bool)>,
     /// Whether actions are disabled because the server is unreachable.
     pub off: Signal<bool>,
 }
@@ -299,8 +302,10 @@ fn delete_panel(
     on_escape(close);
     let releases = use_context::<Fetched<Vec<ReleaseOut>>>();
     let warning = move || releases?.map(|all| all.iter().find(|it| it.id == file.read().id).map(rollout_warning))?;
+    let is_deployed = memo(move || warning().is_some());
+    let force = RwSignal::new(false);
     let confirm = move |_| {
-        actions.delete.run(target_file.get_value());
+        actions.delete.run((target_file.get_value(), force.get_untracked()));
         close();
     };
     view! {
@@ -310,6 +315,7 @@ fn delete_panel(
                 {text(move || warning().unwrap_or_default())}
                 " Machines that deploy it keep their live release."
             </span>
+            {part(move || is_deployed.get().then(|| checkbox(FORCE, "file-delete-force", force)))}
             <button
                 type="button"
                 class="danger"

@@ -110,14 +110,14 @@ impl FileDetails {
     }
 
     /// Deletes the file, first removing the rollout table so that it stops polling.
-    fn delete(self, file: FileOut) {
+    fn delete(self, file: FileOut, force: bool) {
         if self.session.may_act() {
             self.metadata_request.update_value(|latest| *latest += 1);
             self.versions.set(Vec::new());
             // Not tied to this component, so the result is reported after navigation too.
             tasks::spawn(async move {
-                let result =
-                    rest::delete_file(&self.session.user.get_untracked(), &file.id, Version(file.version)).await;
+                let user = self.session.user.get_untracked();
+                let result = rest::delete_file(&user, &file.id, Version(file.version), force).await;
                 let has_failed = self.session.report(result, format!("Deleted {}.", file.filename)).is_none();
                 if has_failed && !self.versions.is_disposed() {
                     self.fetch_metadata();
@@ -238,7 +238,7 @@ fn trace_summary(model: &Model, file: &FileId, name: &str) -> Option<AnyView> {
 /// The action buttons for the file's latest version.
 #[component]
 fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
-    let actions = FileActions { delete: Callback::new(move |file| details.delete(file)), ..actions };
+    let actions = FileActions { delete: Callback::new(move |(file, force)| details.delete(file, force)), ..actions };
     let exists = memo(move || details.versions.with(|versions| !versions.is_empty()));
     let controls = move || {
         let latest = last_found(move || details.latest())?;

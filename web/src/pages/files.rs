@@ -231,13 +231,13 @@ fn actions(listing: &Listing, uploads: Uploads) -> FileActions {
             let done = format!("{target} can now see {}.", file.filename);
             listing.requests.act(session, done, async move |user| rest::share_file(&user, &file.id, &target).await);
         }),
-        delete: Callback::new(move |file: FileOut| {
+        delete: Callback::new(move |(file, force): (FileOut, bool)| {
             if !session.may_act() {
                 return;
             }
             listing.requests.run(async move {
                 let user = session.user.get_untracked();
-                let result = rest::delete_file(&user, &file.id, Version(file.version)).await;
+                let result = rest::delete_file(&user, &file.id, Version(file.version), force).await;
                 session.report(result, format!("Deleted {}.", file.filename));
                 listing.restore_focus.set_value(true);
                 listing.fetch_soon();

@@ -15,6 +15,7 @@ use shared::wire::rest::FileOut;
 
 use self::destination::Destination;
 use self::review::{PUBLIC, Review};
+use crate::components::checkbox::checkbox;
 use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, rows, text};
 use crate::components::upload::picker::choosers;
@@ -118,11 +119,6 @@ fn dialog(session: Session, uploads: Uploads, number: u32) -> AnyView {
         </dialog>
     }
     .into_any()
-}
-
-fn checkbox(label: &'static str, testid: &'static str, is_checked: RwSignal<bool>) -> AnyView {
-    let toggle = move |event| is_checked.set(event_target_checked(&event));
-    view! { <label><input type="checkbox" data-testid=testid on:change=toggle/>" "{label}</label> }.into_any()
 }
 
 fn outcome(step: Step) -> AnyView {

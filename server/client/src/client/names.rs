@@ -180,9 +180,9 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the request fails, or the file has changed or does not exist.
-    pub(crate) async fn delete_name(&self, name: &Name, latest: &FileOut) -> Result<(), ClientError> {
-        let request =
-            || self.request(Method::DELETE, &format!("/names/{}", encode(name))).header(IF_MATCH, etag(latest));
+    pub(crate) async fn delete_name(&self, name: &Name, latest: &FileOut, force: bool) -> Result<(), ClientError> {
+        let path = format!("/names/{}{}", encode(name), if force { "?force=true" } else { "" });
+        let request = || self.request(Method::DELETE, &path).header(IF_MATCH, etag(latest));
         self.send(request, STALL_TIMEOUT).await.map(drop)
     }
 

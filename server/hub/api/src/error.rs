@@ -123,6 +123,9 @@ pub enum ApiError {
     Conflict(String),
     #[error("{0}")]
     Withdrawn(String),
+    /// Machines deploy the file that the request would delete.
+    #[error("{0}")]
+    Deployed(String),
     #[error("this route requires a WebSocket handshake")]
     NotAWebSocket,
     #[error("the server's disk is full; nothing was changed")]
@@ -196,6 +199,7 @@ impl ApiError {
             Self::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid input"),
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Conflict"),
             Self::Withdrawn(_) => (StatusCode::CONFLICT, "withdrawn", "Withdrawn content"),
+            Self::Deployed(_) => (StatusCode::CONFLICT, "deployed", "Artifact in use"),
             Self::NotAWebSocket => (StatusCode::UPGRADE_REQUIRED, "not-a-websocket", "WebSocket required"),
             Self::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk-full", "Disk full"),
             Self::PeerSilent(_) => (StatusCode::BAD_GATEWAY, "peer-silent", "Peer unavailable"),

@@ -9,6 +9,7 @@
 //!
 //! [`monitor`], [`metrics`] and [`notify`] watch the same state beside the requests.
 
+mod deletion;
 mod diff;
 pub mod downloads;
 pub mod error;

@@ -177,7 +177,7 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
         Target::File(file) => {
             let latest = state.store.file(file.clone(), request.user.clone(), None).await;
             if let Ok(latest) = &latest {
-                request.is_deployed = is_deployed(state, latest).await?;
+                request.is_deployed = deployed_name(state, latest).await?.is_some();
             }
             latest
         }
@@ -220,11 +220,13 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
     Ok((request, set))
 }
 
-/// Of several files with a name, machines deploy only the oldest.
-async fn is_deployed(state: &AppState, file: &FileRecord) -> Result<bool, StoreError> {
-    let Ok(name) = file.name.parse() else { return Ok(false) };
+/// Returns the name under which machines deploy `file`. Of several files with a name, they deploy only the oldest.
+pub(crate) async fn deployed_name(state: &AppState, file: &FileRecord) -> Result<Option<QualifiedName>, StoreError> {
+    let Ok(name) = file.name.parse() else { return Ok(None) };
     let name = QualifiedName { owner: file.owner.clone(), name };
-    Ok(state.swarm.fleet().is_deployed(name.key()) && state.store.named(name).await?.id == file.id)
+    let is_deployed =
+        state.swarm.fleet().is_deployed(name.key()) && state.store.named(name.clone()).await?.id == file.id;
+    Ok(is_deployed.then_some(name))
 }
 
 /// Refuses a new name that spells the `OWNER/NAME` of another artifact. The publisher means that one, and the new name

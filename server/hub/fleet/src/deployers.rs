@@ -29,6 +29,13 @@ impl Fleet {
         deployers.map(|(id, _)| *id).collect()
     }
 
+    /// Returns the names of the [`Self::deployers`].
+    pub fn deployer_names(&self, name: &QualifiedName) -> Vec<String> {
+        let deployers = self.deployers(name);
+        let roster = self.0.roster.lock();
+        deployers.iter().filter_map(|id| roster.machines().get(id)).map(|machine| machine.name.clone()).collect()
+    }
+
     pub fn is_deployed(&self, name: NameKey) -> bool {
         self.0.roster.lock().machines().values().any(|machine| machine.info.deployments.contains(&name))
     }

@@ -63,6 +63,15 @@ mod slow {
         browser.wait_for_text("file-delete-prompt", "This ends the open rollout of v3.").await;
         check_appearance(&browser, "files-confirmations").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
+
+        browser.click("[data-testid='file-delete-confirm']").await;
+        browser
+            .wait_until("return /is deployed on 3 machines.*select \"Delete although/.test(document.body.innerText)")
+            .await;
+        browser.click_button("Delete").await;
+        browser.click("[data-testid='file-delete-force']").await;
+        browser.click("[data-testid='file-delete-confirm']").await;
+        browser.wait_for_text("file-page", "This file was deleted").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

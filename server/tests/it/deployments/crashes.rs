@@ -136,7 +136,7 @@ mod slow {
 
         kill_during(&mut site, "reload", "c").await;
         // The reload is owed even if the name is gone.
-        site.workspace.run("rm site");
+        site.workspace.run("rm site --force");
         site.web.restart();
         site.web.process().wait_for_log("v3 is live");
         assert_eq!(site.take_hook_runs(), ["reload c c"]);

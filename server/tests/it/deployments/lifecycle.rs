@@ -82,7 +82,7 @@ mod slow {
         eventually("only the previous release is kept", async || site.releases() == ["v2", "v3"]).await;
         site.take_hook_runs();
         site.push("c", 0);
-        site.workspace.run("rm site");
+        site.workspace.run("rm site --force");
         site.web.stop();
         site.web.restart();
         assert!(site.push("c", 0).starts_with("site v5: 1 of 1"));

@@ -86,11 +86,11 @@ mod slow {
         production.workspace.run("rollback site --to 2 --detach");
         wait_for_content(&production.workspace.path("live"), "fix").await;
 
-        production.workspace.run("rm site");
+        production.workspace.run("rm site --force");
         production.push("recreated").await;
         assert_eq!(staging.workspace.read("live"), "experiment");
 
-        staging.workspace.run("rm site");
+        staging.workspace.run("rm site --force");
         production.wait_for_condition("production", CONFLICT, false).await;
         assert_eq!(staging.workspace.read("live"), "experiment");
         production.push("for both").await;

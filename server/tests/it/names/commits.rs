@@ -61,18 +61,20 @@ pub(crate) async fn no_other_file_takes_over_a_staged_name(fleet: &Fleet) {
     let (app, _machine) = staged_app(fleet, &workspace);
     let request =
         |method, file: &FileOut| fleet.request(method, &format!("/files/{}", file.id)).header("if-match", "*");
+    let delete = || fleet.request(Method::DELETE, &format!("/files/{}?force=true", app.id)).header("if-match", "*");
     for request in [
         request(Method::PUT, &draft).multipart(form("app", b"bad")),
         request(Method::PUT, &app).multipart(form("away", b"good")),
-        request(Method::DELETE, &app),
+        delete(),
     ] {
         assert_problem(request.send().await.unwrap(), 409, "conflict").await;
     }
     assert_eq!([workspace.run("pull app -"), workspace.read("live")], ["good", "good"]);
     let history: Vec<VersionOut> = fleet.get(&format!("/files/{}/history", duplicate.id)).await;
     assert_eq!(history[0].note.publisher.as_deref(), Some("alice"));
+    // Nothing deploys the duplicate, so it needs no force.
     fleet.delete(&duplicate.id, 1).await;
-    fleet.delete(&app.id, 1).await;
+    assert_eq!(delete().send().await.unwrap().status(), 204);
 }
 
 pub(crate) async fn retry_leaves_later_changes_alone(fleet: &Fleet) {

@@ -125,7 +125,7 @@ mod slow {
             assert_eq!(request.send().await.unwrap().json::<Vec<Value>>().await.unwrap().len(), count);
         }
         run(&admin, 2, "rm ci/site --user alice");
-        run(&admin, 0, "rm ci/site");
+        run(&admin, 0, "rm ci/site --force");
         assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
         assert_eq!([run(&ci, 0, "ls --json").trim(), run(&admin, 0, "ls --json").trim()], ["[]", "[]"]);
     }

@@ -94,7 +94,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let site = start_shop(&fleet, 3).await;
         // A first version has no rollout, so it is published although it fails.
-        site.workspace.run("rm code");
+        site.workspace.run("rm code --force");
         site.push("code", "bad", " --wait 1m", 1);
         site.push("code", "fixed", " --wait 1m", 0);
 

@@ -114,7 +114,7 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
     }
     wait_for_space(largest * 5 / 2).await;
     eventually("the peer has freed the space", async || stored_bytes(peer.dir()) <= largest * 3 / 2).await;
-    workspace.run("rm site");
+    workspace.run("rm site --force");
     wait_for_space(0).await;
     wait_until_deleted(&peer, &workspace).await;
 }

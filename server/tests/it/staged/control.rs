@@ -199,7 +199,7 @@ mod slow {
         let web = Web::start(&fleet, 2, "1m", "--stages 1,pause --soak 0").await;
         web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
-        web.workspace.run("rm site");
+        web.workspace.run("rm site --force");
         web.wait_for_pages(&["good", "good"]).await;
         let metrics = fleet.get_response("/metrics").await.text().await.unwrap();
         let counts: Vec<_> = metrics.lines().filter(|line| line.starts_with("grapevine_staged_rollouts{")).collect();

@@ -18,6 +18,7 @@ use shared::ids::UserId;
 use shared::wire::rest::{FileOrder, FileOut};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::deletion::{self, Address, DeleteQuery};
 use crate::error::ApiError;
 use crate::extract::multipart;
 use crate::extract::path::{Path, Query};
@@ -265,14 +266,14 @@ fn describe_outcome(state: &AppState, Outcome { file, effect, operation, .. }: &
 
 /// Delete a file
 ///
-/// Deletes all versions. The deletion propagates to peers like any other update.
+/// Deletes all versions. The deletion propagates to peers like any other update. A file that machines deploy needs `force`.
 #[utoipa::path(delete, path = "/files/{id}", tag = "files", security(("user" = [])),
-    params(("id" = String, Path, description = "File ID"),
+    params(("id" = String, Path, description = "File ID"), DeleteQuery,
         ("if-match" = String, Header, description = "The expected `ETag`, a list of them, or `*`")),
     responses(
         (status = 204, description = "File deleted"),
         (status = 403, description = "Only the owner may delete the file"),
-        (status = 409, description = "Another file would take over a name that has a policy or readers"),
+        (status = 409, description = "Machines deploy the file, or another file would take over a name that has a policy or readers"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 428, description = "If-Match is missing"),
         (status = 503, description = "Storage is unavailable, or a commit failed and may still take effect"),
@@ -282,14 +283,12 @@ pub(crate) async fn delete(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(id): Path<String>,
+    Query(query): Query<DeleteQuery>,
     headers: HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
     let file = owned_file(&state, &id, &user).await?;
     let precondition = preconditions::for_write(&headers, &file)?;
-    let store = state.store.clone();
-    let subject = Subject::of(&file);
-    run_to_completion(&state, async move { store.delete(file.id, user, precondition).await }).await?;
-    Ok((StatusCode::NO_CONTENT, subject).into_response())
+    deletion::delete(&state, file, Address::Id, precondition, query).await
 }
 
 /// Returns the file if `user` owns it. This is an early check; the write transaction checks again.

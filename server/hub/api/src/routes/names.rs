@@ -31,16 +31,16 @@ use shared::wire::rest::FileOut;
 use tokio::time::{Instant, sleep};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::deletion::{self, Address, DeleteQuery};
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
 use crate::extract::{delta, lanes, raw};
 use crate::fleet_preview::DryRun;
 use crate::headers::{pagination, preconditions};
-use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::scope::TokenScope;
 use crate::routes::download::{VersionQuery, download_file};
-use crate::routes::files::{describe_latest, respond, run_to_completion};
+use crate::routes::files::{describe_latest, respond};
 use crate::routes::{diffs, sets};
 use crate::schemas::Binary;
 use crate::{AppState, publishing};
@@ -377,14 +377,14 @@ pub(crate) async fn download_name(
 
 /// Delete a name
 ///
-/// Deletes the file and all its versions. Machines that deploy the name keep their live release.
+/// Deletes the file and all its versions. A name that machines deploy needs `force`, and they keep their live release.
 #[utoipa::path(delete, path = "/names/{*name}", tag = "names", security(("user" = [])),
-    params(("name" = String, Path, description = "The name, which may contain slashes"),
+    params(("name" = String, Path, description = "The name, which may contain slashes"), DeleteQuery,
         ("if-match" = Option<String>, Header, description = "The expected `ETag`, a list of them, or `*`")),
     responses(
         (status = 204, description = "Name deleted"),
         (status = 404, description = "You have no file with this name"),
-        (status = 409, description = "Several files have this name"),
+        (status = 409, description = "Machines deploy the name, or several files have it"),
         (status = 412, description = "Version mismatch; `ETag` holds the current version"),
         (status = 422, description = "The name is invalid"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
@@ -394,15 +394,13 @@ pub(crate) async fn delete_name(
     State(state): State<AppState>,
     Caller(user): Caller,
     Path(name): Path<String>,
+    Query(query): Query<DeleteQuery>,
     headers: HeaderMap,
 ) -> Result<Response<Body>, ApiError> {
-    let store = state.store.clone();
     let name = qualify(user, &name)?;
-    let precondition = preconditions::optional(&headers);
-    store.discard_interrupted(&name);
-    let latest = store.named(name.clone()).await?;
-    run_to_completion(&state, async move { store.delete_name(name, precondition).await }).await?;
-    Ok((StatusCode::NO_CONTENT, Subject::of(&latest)).into_response())
+    state.store.discard_interrupted(&name);
+    let latest = state.store.named(name.clone()).await?;
+    deletion::delete(&state, latest, Address::Name(name), preconditions::optional(&headers), query).await
 }
 
 /// Query parameters for listing names.
