@@ -64,10 +64,10 @@ pub struct SharedStorageFlags {
     #[arg(long, default_value_t = 10 << 30, value_name = "SIZE", value_parser = size_in::<u64>(0..=i64::MAX.unsigned_abs()),
         env = "GRAPEVINE_CACHE_BYTES")]
     pub cache_bytes: u64,
-    /// Time for which deleted and pruned content stays in S3, e.g. 8d. Set it to the age of the oldest database backup
-    /// that you may restore. The default is 15m, which covers a failover to a lagging standby.
-    #[arg(long, value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_BLOB_RETENTION")]
-    pub blob_retention: Option<Duration>,
+    /// Time for which deleted and pruned content stays in S3. It must exceed the age of the oldest database backup
+    /// that you may restore, and the lag of any standby.
+    #[arg(long, default_value = "8d", value_name = "DURATION", value_parser = duration, env = "GRAPEVINE_BLOB_RETENTION")]
+    pub blob_retention: Duration,
 }
 
 /// Arguments of `grapevine migrate`.

@@ -28,8 +28,6 @@ use crate::output::Output;
 
 /// Interval at which open event streams notice a token that another host has revoked.
 const ACCOUNTS_INTERVAL: Duration = Duration::from_secs(1);
-/// Covers the lag of a standby, whose catalogue still references deleted content after a failover.
-const DEFAULT_RETENTION: Duration = Duration::from_mins(15);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shared storage that a server may join.
@@ -52,11 +50,7 @@ pub(super) async fn check(
         link::read(data_dir).map_err(BadInput::from)?.is_some_and(|link| link.database_url == database_url);
     let contents = multi_host::check(data_dir, &installation).await.map_err(|error| classify(error, has_worked))?;
     contents.check_cluster(enrolled_in(cluster)).map_err(BadInput::from)?;
-    let config = SharedConfig {
-        installation,
-        cache_bytes: flags.cache_bytes,
-        retention: flags.blob_retention.unwrap_or(DEFAULT_RETENTION),
-    };
+    let config = SharedConfig { installation, cache_bytes: flags.cache_bytes, retention: flags.blob_retention };
     Ok(Some(Checked { config, database_url, has_accounts: contents.has_accounts }))
 }
 

@@ -125,9 +125,11 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn retention_keeps_the_object_of_a_deleted_file() {
+    async fn object_of_a_deleted_file_is_retained_for_over_a_week() {
         let storage = Storage::new();
-        let host = storage.first_host(&["--blob-retention", "8d"]);
+        let mut variables = storage.variables();
+        variables.retain(|(name, _)| name != "GRAPEVINE_BLOB_RETENTION");
+        let host = Fleet::start_with(tempfile::tempdir().unwrap(), false, 0, &[], variables);
         for _ in 0..3 {
             host.request(Method::PUT, "/names/a").body("one").send().await.unwrap().error_for_status().unwrap();
         }
