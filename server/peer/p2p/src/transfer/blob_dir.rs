@@ -320,19 +320,26 @@ impl BlobDir {
     }
 
     /// Syncs a partial blob and records which chunks it contains.
+    ///
+    /// The download may be committed or removed meanwhile. Both take its file away before they delete the checkpoint, so
+    /// either they find the new checkpoint, or this finds that the file is gone.
     pub(super) fn checkpoint(&self, blob: &LocalBlob) -> io::Result<()> {
+        let path = self.partial_path(blob.manifest.name());
         let runs = blob.own_runs();
         blob.file.sync()?;
-        write_checkpoint(&self.partial_path(blob.manifest.name()), &runs)
+
+        write_checkpoint(&path, &runs)?;
+        if blob.file.is_at(&path) { Ok(()) } else { remove(&path.with_extension("have")) }
     }
 
     /// Renames a blob's files and returns the paths for the caller to delete. Deletion can be slow, and the blob may be
     /// downloaded again in the meantime.
     pub(super) fn stage_removal(&self, name: ManifestHash, content: Option<ContentHash>) -> io::Result<Vec<PathBuf>> {
         let partial = self.partial_path(name);
+        // A running checkpoint relies on this order.
+        let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
         remove(&partial.with_extension("have"))?;
         remove(&partial.with_extension(PREVIOUS_EXTENSION))?;
-        let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
         gone.extend(self.move_to_trash(&partial.with_extension("new"))?);
         gone.extend(self.move_to_trash(&directory::damaged_path(&self.dir, name))?);
         gone.extend(self.move_to_trash(&placed_dir::link_path(&self.dir, name))?);
@@ -510,4 +517,38 @@ fn link_layers(file: &BlobFile, path: &Path) -> io::Result<bool> {
     }
     sharing::flatten(&file.blob())?;
     file.blob().own_file().sync_data().map(|()| false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoint_that_outlasts_its_download_leaves_nothing() {
+        for is_committed in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let content = ContentHash(*blake3::hash(b"content").as_bytes());
+            fs::write(directory::plain_path(root.path(), content), b"content").unwrap();
+            let manifest = manifests::create(root.path(), content).unwrap();
+            let name = manifest.name();
+
+            let dir = BlobDir::new(root.path().join("peer"), SharedBlobs::default());
+            let blob = Arc::new(dir.prepare(manifest, &[], false, None, None).unwrap());
+            dir.checkpoint(&blob).unwrap();
+            assert!(dir.partial_path(name).with_extension("have").exists());
+
+            let mut trash = Vec::new();
+            if is_committed {
+                dir.commit(std::slice::from_ref(&blob)).pop().unwrap().unwrap();
+            } else {
+                trash = dir.stage_removal(name, None).unwrap();
+            }
+            dir.checkpoint(&blob).unwrap();
+
+            for path in trash {
+                remove(&path).unwrap();
+            }
+            assert_eq!(fs::read_dir(dir.dir().join(PARTIAL_DIR)).unwrap().count(), 0, "committed: {is_committed}");
+        }
+    }
 }
