@@ -239,7 +239,8 @@ pub enum Command {
     #[command(after_help = "Examples:\n  grapevine token create alice")]
     Token(TokenCommand),
     /// Back up a running server's data directory, or verify a backup.
-    #[command(after_help = "Exit status:\n\n\
+    #[command(after_help = "An update keeps the state that it replaces for seven days.\n\n\
+        Exit status:\n\n\
         - 0: the backup is complete and intact\n\
         - 1: files are damaged or missing, or an I/O error occurred\n\
         - 2: a directory is unsuitable, or has no valid manifest\n\n\

@@ -14,7 +14,7 @@ pub struct Backup {
     /// unencrypted private keys.
     #[arg(value_name = "DIR", value_parser = path(), env = "GRAPEVINE_BACKUP_DIR")]
     pub dir: PathBuf,
-    /// Check every file of an existing backup instead of writing one.
+    /// Check every file of an existing backup and list its earlier states, instead of writing one.
     #[arg(long, env = "GRAPEVINE_BACKUP_VERIFY")]
     pub verify: bool,
     /// Data directory of the server, which may be running.
@@ -28,6 +28,9 @@ pub struct Restore {
     /// Backup directory written by `grapevine backup`.
     #[arg(value_name = "DIR", value_parser = path(), env = "GRAPEVINE_RESTORE_DIR")]
     pub dir: PathBuf,
+    /// Number of the state to restore, as listed by `backup --verify`. Defaults to the latest.
+    #[arg(long, value_name = "N", env = "GRAPEVINE_RESTORE_STATE")]
+    pub state: Option<u64>,
     /// Data directory to create. It must be missing or empty.
     #[arg(long, default_value = DATA_DIR, value_name = "DIR", value_parser = path(), env = "GRAPEVINE_DATA_DIR")]
     pub data_dir: PathBuf,

@@ -25,7 +25,7 @@ use crate::backup::directory::{BLOBS_DIR, BackupDir, check_separate};
 use crate::backup::error::{BackupError, Damage};
 use crate::backup::layers::LayeredCopier;
 use crate::backup::recovery::MARKER_FILE;
-use crate::backup::{history, state};
+use crate::backup::{earlier, history, state};
 
 type CopiedBlob = (ContentHash, Result<Checksum, Damage>);
 
@@ -34,6 +34,7 @@ pub struct Created {
     pub manifest: BackupManifest,
     /// Number of blobs that the directory did not have yet.
     pub copied: u64,
+    pub earlier_states: u64,
     /// The server's missing and corrupt files, which the backup omits.
     pub damage: Vec<Damage>,
 }
@@ -64,8 +65,7 @@ pub fn run(data_dir: &Path, dir: &Path) -> Result<Created, BackupError> {
     let postponed = BlobStore::at(blob_dir.clone()).postpone_deletions().map_err(BackupError::read(&blob_dir))?;
     let created_ms = clock::now_ms();
     let State { files: state, history, referenced, damage: mut all_damage } = run.copy_state(previous.as_ref())?;
-    let trusted = previous.map_or_default(|previous| previous.blobs);
-    let results = run.copy_blobs(&referenced, &trusted)?;
+    let results = run.copy_blobs(&referenced, previous.as_ref())?;
     drop(postponed);
 
     let copied = results.iter().filter(|(_, result)| result.is_ok()).count() as u64;
@@ -75,10 +75,12 @@ pub fn run(data_dir: &Path, dir: &Path) -> Result<Created, BackupError> {
     let format =
         if referenced.iter().any(|(hash, _)| run.backup.blob(*hash).is_layered()) { LAYERED_FORMAT } else { FORMAT };
     let manifest = BackupManifest { format, server, created_ms, generation, history, state, blobs, omitted };
+
     run.writer.finish()?;
-    run.backup.commit(&manifest)?;
+    run.backup.commit(&manifest, previous.as_ref())?;
+    let earlier_states = earlier::prune(&run.backup, &manifest)?;
     all_damage.extend(damage.into_values());
-    Ok(Created { manifest, copied, damage: all_damage })
+    Ok(Created { manifest, copied, earlier_states, damage: all_damage })
 }
 
 struct Run {
@@ -158,13 +160,13 @@ impl Run {
     fn copy_blobs(
         &self,
         referenced: &[(ContentHash, u64)],
-        trusted: &BTreeMap<ContentHash, u64>,
+        previous: Option<&BackupManifest>,
     ) -> Result<Vec<CopiedBlob>, BackupError> {
         let source = |hash| self.source.join(BLOBS_DIR).blob(hash);
         let target_dir = self.backup.root.join(BLOBS_DIR);
         let plain = in_parallel(referenced, |&(blake3, size_bytes)| {
             let checksum = Checksum { size_bytes, blake3 };
-            if self.has_blob(checksum, trusted)? {
+            if self.has_blob(checksum, previous)? {
                 return Ok(None);
             }
             if source(blake3).is_layered() {
@@ -190,15 +192,15 @@ impl Run {
         Ok(results)
     }
 
-    /// Blobs of the previous manifest are `trusted` by their size. Those of an interrupted run may be incomplete, so they
-    /// are verified.
-    fn has_blob(&self, checksum: Checksum, trusted: &BTreeMap<ContentHash, u64>) -> Result<bool, BackupError> {
+    /// Blobs of the `previous` manifest are trusted by their size. Others are verified, because those of an interrupted
+    /// run may be incomplete.
+    fn has_blob(&self, checksum: Checksum, previous: Option<&BackupManifest>) -> Result<bool, BackupError> {
         let found =
             self.backup.root.join(BLOBS_DIR).access(|dir| inspect(dir, checksum.blake3).map_err(io::Error::other));
         if !found.is_ok_and(|found| found.size_bytes == checksum.size_bytes) {
             return Ok(false);
         }
-        if trusted.contains_key(&checksum.blake3) {
+        if previous.is_some_and(|previous| previous.blobs.contains_key(&checksum.blake3)) {
             return Ok(true);
         }
         let target = self.backup.blob(checksum.blake3);

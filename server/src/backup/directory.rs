@@ -1,5 +1,6 @@
 //! A backup directory: its lock, its manifest and the locations of its files.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -15,6 +16,7 @@ use shared::wire::backup::{BackupFormat, BackupManifest, Checksum, LAYERED_FORMA
 
 use crate::backup::copy::{LOST_AND_FOUND, Location};
 use crate::backup::error::BackupError;
+use crate::backup::state;
 
 const MANIFEST_FILE: &str = "backup.json";
 pub(super) const LOCK_FILE: &str = ".grapevine-backup";
@@ -74,38 +76,85 @@ impl BackupDir {
         Ok((dir, manifest))
     }
 
+    /// Returns the manifest of the latest state.
     pub(super) fn manifest(&self) -> Result<Option<BackupManifest>, BackupError> {
-        let file = self.root.join(MANIFEST_FILE);
-        match file.access(|path| fs::read(path)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => parse(&read.map_err(BackupError::read(&file.path))?, &file.path).map(Some),
+        read_manifest(&self.root)
+    }
+
+    pub(super) fn earlier_manifest(&self, generation: u64) -> Result<BackupManifest, BackupError> {
+        let manifest = read_manifest(&self.state(generation)).map_err(|error| match error {
+            BackupError::Manifest(_, reason) => BackupError::EarlierManifest(generation, reason),
+            error => error,
+        })?;
+        let manifest = manifest.ok_or_else(|| BackupError::NoState(self.root.path.clone(), generation))?;
+        // The directory may have been renamed.
+        Ok(BackupManifest { generation, ..manifest })
+    }
+
+    /// Lists the complete states other than `latest`, newest first.
+    pub(super) fn earlier_generations(&self, latest: &BackupManifest) -> Result<Vec<u64>, BackupError> {
+        let mut earlier = Vec::new();
+        for generation in self.generations()?.into_iter().rev().filter(|it| *it != latest.generation) {
+            let file = self.state(generation).join(MANIFEST_FILE);
+            if file.access(state::exists).map_err(BackupError::read(&file.path))? {
+                earlier.push(generation);
+            }
         }
+        Ok(earlier)
     }
 
-    /// Replaces the manifest durably, then deletes the files of earlier and interrupted runs.
-    pub(super) fn commit(&self, manifest: &BackupManifest) -> Result<(), BackupError> {
-        let file = self.root.join(MANIFEST_FILE);
-        let written = file.access(|path| private_file::write(path, &serde_json::to_vec_pretty(manifest)?));
-        written.map_err(BackupError::write(&file.path))?;
-        self.remove_state_except(manifest.generation)?;
-        let blobs = self.root.join(BLOBS_DIR);
-        let is_obsolete = |name: &str| hash_in(name).is_some_and(|hash| !manifest.blobs.contains_key(&hash));
-        remove_entries(&blobs, is_obsolete, remove)
+    /// Includes those of interrupted runs.
+    fn generations(&self) -> Result<BTreeSet<u64>, BackupError> {
+        let list = |dir: &Path| fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>();
+        let entries = self.root.access(list).map_err(BackupError::read(&self.root.path))?;
+        Ok(entries.iter().filter_map(|entry| generation_in(entry.file_name().to_str()?)).collect())
     }
 
-    /// Returns an unused generation. Without a manifest, existing state is kept until the commit, because it may be all
-    /// that is left of a backup.
+    /// Deletes the states of interrupted runs, and returns a generation after all others. Without a manifest, every state is
+    /// kept until the commit, because it may be all that is left of a backup.
     pub(super) fn begin(&self, previous: Option<&BackupManifest>) -> Result<u64, BackupError> {
-        previous.iter().try_for_each(|previous| self.remove_state_except(previous.generation))?;
-        let first = previous.map_or(1, |previous| previous.generation.saturating_add(1));
-        let is_free = |generation: &u64| self.state(*generation).access(|path| fs::symlink_metadata(path)).is_err();
-        Ok((first..u64::MAX).find(is_free).unwrap_or(0))
+        if let Some(previous) = previous {
+            let earlier = self.earlier_generations(previous)?;
+            self.retain_states(|generation| generation == previous.generation || earlier.contains(&generation))?;
+        }
+
+        let mut taken = self.generations()?;
+        taken.extend(previous.map(|previous| previous.generation));
+        let next = taken.last().map_or(Some(1), |last| last.checked_add(1));
+        next.ok_or_else(|| BackupError::Foreign(self.root.path.clone()))
     }
 
-    fn remove_state_except(&self, kept: u64) -> Result<(), BackupError> {
-        let generation = |name: &str| name.strip_prefix(STATE_PREFIX)?.parse::<u64>().ok();
-        let is_obsolete = |name: &str| generation(name).is_some_and(|generation| generation != kept);
-        remove_entries(&self.root, is_obsolete, remove_tree)
+    /// Replaces the manifest durably. The `previous` one becomes an earlier state.
+    pub(super) fn commit(
+        &self,
+        manifest: &BackupManifest,
+        previous: Option<&BackupManifest>,
+    ) -> Result<(), BackupError> {
+        if let Some(previous) = previous {
+            let dir = self.state(previous.generation);
+            // An operator may have deleted it to give it up.
+            if dir.access(state::exists).map_err(BackupError::read(&dir.path))? {
+                write_manifest(&dir, previous)?;
+            }
+        }
+        write_manifest(&self.root, manifest)
+    }
+
+    pub(super) fn retain_states(&self, is_kept: impl Fn(u64) -> bool) -> Result<(), BackupError> {
+        let is_obsolete = |name: &str| generation_in(name).is_some_and(|generation| !is_kept(generation));
+        // An interruption must not leave a manifest without its files.
+        let remove_state = |dir: &Path| {
+            if fs::symlink_metadata(dir)?.is_dir() {
+                remove(&dir.join(MANIFEST_FILE))?;
+            }
+            remove_tree(dir)
+        };
+        remove_entries(&self.root, is_obsolete, remove_state)
+    }
+
+    pub(super) fn retain_blobs(&self, kept: &BTreeSet<ContentHash>) -> Result<(), BackupError> {
+        let is_obsolete = |name: &str| hash_in(name).is_some_and(|hash| !kept.contains(&hash));
+        remove_entries(&self.root.join(BLOBS_DIR), is_obsolete, remove)
     }
 
     pub(super) fn state(&self, generation: u64) -> Location {
@@ -128,6 +177,24 @@ impl BackupDir {
         });
         state.chain(blobs).collect()
     }
+}
+
+fn generation_in(name: &str) -> Option<u64> {
+    name.strip_prefix(STATE_PREFIX)?.parse().ok()
+}
+
+fn read_manifest(dir: &Location) -> Result<Option<BackupManifest>, BackupError> {
+    let file = dir.join(MANIFEST_FILE);
+    match file.access(|path| fs::read(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => parse(&read.map_err(BackupError::read(&file.path))?, &file.path).map(Some),
+    }
+}
+
+fn write_manifest(dir: &Location, manifest: &BackupManifest) -> Result<(), BackupError> {
+    let file = dir.join(MANIFEST_FILE);
+    let written = file.access(|path| private_file::write(path, &serde_json::to_vec_pretty(manifest)?));
+    written.map_err(BackupError::write(&file.path))
 }
 
 fn blob_name(hash: ContentHash) -> String {

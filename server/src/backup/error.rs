@@ -34,6 +34,10 @@ pub enum BackupError {
          into an empty data directory, and run `grapevine fsck` there"
     )]
     Manifest(PathBuf, String),
+    #[error("the manifest of the earlier state {0} is damaged ({1})")]
+    EarlierManifest(u64, String),
+    #[error("{0} has no state {1}; list its states with `grapevine backup --verify {dir}`", dir = quote(&.0.to_string_lossy()))]
+    NoState(PathBuf, u64),
     #[error("{0} has backup format {1}, which needs a newer release of Grapevine")]
     Newer(PathBuf, u32),
     #[error("{0} is not empty, and restore never overwrites; move it aside or choose another --data-dir")]

@@ -29,12 +29,17 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Checks both directories without changing them. Blocks.
+    /// Checks both directories without changing them. `state` is a generation, by default the latest. Blocks.
     ///
     /// # Errors
-    /// Fails if `dir` holds no complete backup, or `data_dir` is not empty.
-    pub(crate) fn new(dir: &Path, data_dir: &Path) -> Result<Self, BackupError> {
-        let (backup, manifest) = BackupDir::open(dir)?;
+    /// Fails if `dir` holds no complete backup or lacks that state, or `data_dir` is not empty.
+    pub(crate) fn new(dir: &Path, state: Option<u64>, data_dir: &Path) -> Result<Self, BackupError> {
+        let (backup, latest) = BackupDir::open(dir)?;
+        let manifest = match state {
+            Some(generation) if generation != latest.generation => backup.earlier_manifest(generation)?,
+            Some(_) | None => latest,
+        };
+
         check_separate(dir, data_dir)?;
         check_empty(data_dir)?;
         Ok(Self { backup, manifest, target: Location::in_data_dir(data_dir) })

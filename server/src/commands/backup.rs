@@ -20,15 +20,22 @@ use crate::output::Output;
 pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Result<()> {
     let (mut out, shown) = (Output::default(), dir.display());
     if *verify {
-        let (manifest, damage) = verify::run(dir).map_err(classify)?;
+        let verify::Verified { latest, earlier, damage } = verify::run(dir).map_err(classify)?;
+        for state in earlier.iter().rev() {
+            writeln!(out, "Earlier state {}: {}", state.generation, clock::rfc3339(state.created_ms))?;
+        }
         if !damage.is_empty() {
             bail!("the backup in {shown} has {}", print(&damage)?);
         }
-        return Ok(writeln!(out, "The backup in {shown} is intact: {}.", describe(&manifest))?);
+        return Ok(writeln!(out, "The backup in {shown} is intact: {}.", describe(&latest))?);
     }
+
     refuse_linked(data_dir, "back up the database and the bucket instead")?;
-    let create::Created { manifest, copied, damage } = create::run(data_dir, dir).map_err(classify)?;
+    let create::Created { manifest, copied, earlier_states, damage } = create::run(data_dir, dir).map_err(classify)?;
     writeln!(out, "Wrote a backup to {shown}: {}; copied {}.", describe(&manifest), counted(copied, "new blob"))?;
+    if earlier_states > 0 {
+        writeln!(out, "It also keeps {}.", counted(earlier_states, "earlier state"))?;
+    }
     if !damage.is_empty() {
         bail!(
             "the backup omits {} of the server; to repair them, restart the server after {}",
@@ -39,8 +46,8 @@ pub(super) fn back_up(Backup { dir, verify, data_dir }: &Backup) -> anyhow::Resu
     Ok(())
 }
 
-pub(super) fn restore(Restore { dir, data_dir, skip_damaged }: &Restore) -> anyhow::Result<()> {
-    let plan = restore::Plan::new(dir, data_dir).map_err(classify)?;
+pub(super) fn restore(Restore { dir, state, data_dir, skip_damaged }: &Restore) -> anyhow::Result<()> {
+    let plan = restore::Plan::new(dir, *state, data_dir).map_err(classify)?;
     private_file::create_dir(data_dir).map_err(|error| classify(BackupError::Unusable(data_dir.clone(), error)))?;
     let _lock = lock(data_dir)?;
     let (manifest, skipped) = match plan.run(*skip_damaged) {

@@ -15,6 +15,7 @@ use reqwest::Method;
 use shared::wire::backup::BackupManifest;
 use shared::wire::rest::FileOut;
 
+mod earlier_states;
 mod restore;
 
 /// Returns the arguments that back the server up to the workspace's directory `b`.
@@ -70,7 +71,6 @@ async fn repeated_backup_copies_only_new_blobs_and_stays_private() {
     for path in [tree(&workspace.path("b")), vec![workspace.path("b")]].concat() {
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o077, 0, "{}", path.display());
     }
-    assert!(!workspace.path("b/state-1").exists());
 }
 
 #[tokio::test]
@@ -153,7 +153,13 @@ mod slow {
         };
         let ((), (), (), workspace) = tokio::join!(churn("a"), churn("b"), churn("c"), backups);
         assert_eq!(manifest(&workspace).blobs.len(), 3);
-        assert_eq!(tree(&workspace.path("b/contents")).len(), 3, "blobs of earlier runs remain");
+
+        // The first run replaces the last state that has older versions, and the second lets it expire.
+        for _ in 0..2 {
+            earlier_states::let_days_pass(&workspace, 7);
+            workspace.run(&backup_of(&fleet));
+        }
+        assert_eq!(tree(&workspace.path("b/contents")).len(), 3, "blobs of expired states remain");
     }
 
     #[tokio::test]
@@ -179,7 +185,7 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let (workspace, args) = (Workspace::new(&fleet), backup_of(&fleet));
         let old = fleet.upload("old", b"old").await;
-        // In a database's copy, before the data is durable, and before the manifest is replaced.
+        // In a database's copy, before the data is durable, and before a manifest is written.
         let points = [("pwrite64", 3), ("syncfs,fsync", 1), ("/^rename", 1)];
         for (syscalls, nth) in points {
             kill_at(&workspace, &args, syscalls, nth);
@@ -191,7 +197,8 @@ mod slow {
 
         delete(&fleet, &old).await;
         let new = fleet.upload("new", b"new").await;
-        for (syscalls, nth) in points {
+        // An update writes the manifest of the earlier state first, and then its own.
+        for (syscalls, nth) in points.into_iter().chain([("/^rename", 2)]) {
             kill_at(&workspace, &args, syscalls, nth);
             workspace.run("backup --verify b");
             assert_eq!(manifest(&workspace), previous);
@@ -231,6 +238,7 @@ mod slow {
 
         // The documented repair.
         fs::remove_file(workspace.path(names[0])).unwrap();
+        fs::remove_dir_all(workspace.path("b/state-1")).unwrap();
         assert!(workspace.run(&backup_of(&fleet)).contains("copied 3 new blobs"));
         workspace.run("backup --verify b");
     }

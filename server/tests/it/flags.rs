@@ -84,6 +84,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("soak", "2m"),
     ("source", "staging"),
     ("stages", "pause"),
+    ("state", "3"),
     ("target", "prod"),
     ("max-parallel", "2"),
     ("max-failures", "2"),

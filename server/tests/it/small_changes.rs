@@ -306,7 +306,8 @@ mod slow {
         workspace.run(&format!("fsck --data-dir {}", fleet.server.dir().display()));
         assert!(workspace.run("fsck --data-dir restored").contains("2 blobs checked; 0 problems"));
         edit_in_place(&largest_pack(&workspace.path("backup")), b"damage", 6 * MIB);
-        assert!(workspace.expect(1, "backup backup --verify").stderr.contains("2 damaged files"));
+        // The two versions that only earlier states have share that pack too.
+        assert!(workspace.expect(1, "backup backup --verify").stderr.contains("4 damaged files"));
     }
 
     #[tokio::test(flavor = "multi_thread")]

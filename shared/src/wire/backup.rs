@@ -17,7 +17,7 @@ pub struct BackupFormat {
     pub format: u32,
 }
 
-/// Lists everything in a complete backup.
+/// Lists everything in one state of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupManifest {
     pub format: u32,

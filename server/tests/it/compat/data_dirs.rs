@@ -10,7 +10,7 @@ use reqwest::Method;
 use serde_json::Value;
 
 use super::installation::{Installation, Server};
-use super::{RELEASES, Release, V0_1, V0_2, assert_contains, elements, fields};
+use super::{RELEASES, Release, V0_1, V0_2, V0_3, assert_contains, elements, fields};
 use crate::support::app::form;
 
 const EXPORTED_FILES: [&str; 2] = ["alice/notes.txt", "bob/large.txt"];
@@ -72,6 +72,19 @@ async fn backup_verifies_and_restores() {
     let installation = Installation::unpack(V0_2, "backup.tar.gz", "expected.json");
     restore_backup(&installation);
     installation.assert_served_whole(&installation.serve()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn updated_backup_of_either_format_keeps_its_state() {
+    for release in [V0_2, V0_3] {
+        let installation = Installation::of(release);
+        installation.add(release, "backup.tar.gz");
+        let _server = installation.serve();
+        assert!(installation.run("backup backup --data-dir server").contains("1 earlier state"));
+        installation.run("backup --verify backup");
+        installation.run("restore backup --state 1 --data-dir earlier");
+        installation.run("fsck --data-dir earlier");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
