@@ -109,7 +109,9 @@ pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
     };
     let blocked =
         stages.blocked.as_ref().map_or_default(|wait| format!("; {}", report::describe_wait(wait, Waiter::Release)));
-    let counts = format!("passed on {healthy} of {}{failed}{trying}{blocked}", counted(*machines as u64, "machine"));
+    let stalled = stages.stalled.as_ref().map_or_default(|stall| format!("; stalled on {stall}"));
+    let counts =
+        format!("passed on {healthy} of {}{failed}{trying}{blocked}{stalled}", counted(*machines as u64, "machine"));
     let state = match stages.state {
         StagesState::Running => format!("{position}: {counts}"),
         StagesState::Paused => {

@@ -2,12 +2,14 @@
 
 use std::net::SocketAddr;
 
+use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::{Fleet, cluster_command};
 use grapevine_testbed::process::Process;
 use serde_json::Value;
 use shared::wire::rest::FileOut;
 use tempfile::TempDir;
 
+use crate::content::random_bytes;
 use crate::support::network::{Machine, configure, private_network};
 
 const EXTERNAL: &str = "10.78.0.1:7001";
@@ -87,6 +89,44 @@ mod slow {
         configure("ip address flush dev cable");
         configure("ip address add 10.77.0.8/24 dev cable");
         wait_until_done(&fleet, &fleet.upload("c", b"the server has moved").await, 1).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn path_that_drops_large_packets_is_named_until_it_delivers() {
+        const FAULT: &str = "the peer did not respond in time";
+
+        let Some(remote) = private_network() else { return };
+        let fleet = Fleet::open(0, &["--peer-host", "0.0.0.0", "--allow-unauthenticated"]);
+        let workspace = Workspace::new(&fleet);
+        let server = format!("10.77.0.1:{}", first_port(&fleet));
+        let deployment = format!("alice/site={}", workspace.path("live").display());
+        let (peer, _dir) =
+            start_peer(&remote, &["--allow-unauthenticated", "--peer", &server, "--deploy", &deployment]);
+        fleet.wait_for_machines(|all| all.iter().any(|it| !it.deployments.is_empty())).await;
+        workspace.write("site", "one");
+        workspace.run("push site");
+
+        configure("nft add table ip tunnel");
+        configure("nft add chain ip tunnel out { type filter hook postrouting priority 0 ; }");
+        configure("nft add rule ip tunnel out oifname cable meta length gt 1420 drop");
+        workspace.write("site", random_bytes(2, 300_000));
+        workspace.run("push site --detach");
+        assert!(peer.wait_for_log(RAISED).contains(FAULT));
+        fleet.wait_for("/ready", |ready: &Value| ready["conditions"].to_string().contains(FAULT)).await;
+        assert!(workspace.expect(1, "status site").stdout.contains(FAULT));
+        workspace.write("other", random_bytes(4, 300_000));
+        let waited = workspace.expect(3, "push other --name site --wait 6s");
+        assert!(waited.stdout.contains(FAULT) && waited.stderr.contains(FAULT), "{waited:#?}");
+
+        // A candidate has no report of its own.
+        workspace.run("policy site --stages 1 --soak 0");
+        workspace.write("site", random_bytes(3, 300_000));
+        let waited = workspace.expect(3, "push site --wait 4s");
+        assert!(waited.stdout.contains("stalled on far: ") && waited.stdout.contains(FAULT), "{waited:#?}");
+
+        configure("nft delete table ip tunnel");
+        workspace.run("status site --wait 1m");
+        peer.wait_for_log("condition cleared: content source unreachable");
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -67,7 +67,7 @@ pub enum Condition {
     MachinesUnhealthy,
     /// A catalogue commit failed and may or may not be durable. Cleared once its outcome is settled.
     CommitFailed,
-    /// Updates arrive, but no source of their content accepts a connection.
+    /// Updates arrive, but no source of their content accepts a connection, or delivers over it.
     SourceUnreachable,
     /// Exported files were modified locally.
     ExportDrift,

@@ -27,7 +27,7 @@ const STOPPAGE_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of absent machines that get a line each.
 const MAX_NAMED: usize = 3;
 
-/// Warns once about each absent machine, each obstacle, and each fault that keeps updates from leaving the server.
+/// Warns once about each absent machine, each obstacle, and each fault that keeps updates from the machines.
 #[derive(Debug, Clone)]
 pub(crate) struct Notices {
     /// When to ask the server about its faults.
@@ -53,22 +53,27 @@ impl Notices {
         }
     }
 
-    /// Asks the server now and then, while an online machine lacks the announcement.
+    /// Asks the server now and then, while an online machine lacks the announcement or the content.
     pub(super) async fn report_stoppages(&mut self, client: &Client, counts: &RolloutCounts) {
-        if counts.pending == 0 || Instant::now() < self.due {
+        if counts.pending + counts.fetching == 0 || Instant::now() < self.due {
             return;
         }
         self.due = Instant::now() + STOPPAGE_INTERVAL;
 
         // The wait itself deals with an unavailable server.
         let Ok(ReadyOut { broker, bridge, conditions, .. }) = client.once().readiness().await else { return };
+        let is_unannounced = counts.pending > 0;
         let outages =
             [("broker", Some(broker)), ("bridge", bridge)].into_iter().filter_map(|(part, state)| match state? {
-                PartState::Down { reason } => Some((part.to_owned(), format!("the {part} is down: {reason}"))),
+                PartState::Down { reason } if is_unannounced => {
+                    Some((part.to_owned(), format!("the {part} is down: {reason}")))
+                }
                 _ => None,
             });
-        let stops_updates = |it: &ConditionOut| {
-            matches!(it.name, Condition::BrokerAlarm | Condition::QueueUnread | Condition::ChangesDeferred)
+        let stops_updates = |it: &ConditionOut| match it.name {
+            Condition::BrokerAlarm | Condition::QueueUnread | Condition::ChangesDeferred => is_unannounced,
+            Condition::SourceUnreachable => counts.fetching > 0,
+            _ => false,
         };
         let conditions = conditions.into_iter().filter(stops_updates).map(|it| (it.name.code().to_owned(), it.detail));
 

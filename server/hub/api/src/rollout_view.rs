@@ -25,6 +25,9 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
     let is_misconfigured =
         |id| states.get(id) == Some(&ReleaseState::Downloading) && state.swarm.fleet().is_misconfigured(id);
     let misconfigured = rollout.trials.iter().find(|(id, _)| is_misconfigured(*id)).map(|(_, it)| it.name.clone());
+    // Machines report nothing of a candidate's download, except for their condition.
+    let mut downloading = rollout.trials.keys().filter(|id| states.get(id) == Some(&ReleaseState::Downloading));
+    let stalled = downloading.find_map(|id| state.swarm.fleet().stall(id));
     let (state, reason) = rollout.summary();
     let update = &rollout.candidate.update;
     // The rollout has failed, and no further machine will revert until an operator acts.
@@ -46,6 +49,7 @@ pub(crate) fn describe(state: &AppState, rollout: &Rollout) -> StagesOut {
         preparing: names(ReleaseState::Downloading),
         awaited,
         misconfigured,
+        stalled,
         reverting,
         reverting_to: reverting_to.into_iter().map(|version| version.0).collect(),
         settled: halt.is_some() || is_stuck || !(rollout.is_active() || is_reverting),

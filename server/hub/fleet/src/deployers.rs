@@ -45,6 +45,13 @@ impl Fleet {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.has_condition(ConditionCode::ConfigInvalid))
     }
 
+    /// Returns a machine's name and the reason, if its downloads do not advance.
+    pub fn stall(&self, id: &PeerId) -> Option<String> {
+        let roster = self.0.roster.lock();
+        let machine = roster.machines().get(id)?;
+        Some(printable(&format!("{}: {}", machine.name, machine.unreachable_source()?)))
+    }
+
     /// Returns whether a machine has stopped and is not expected to return.
     pub fn has_departed(&self, id: &PeerId) -> bool {
         self.0.roster.lock().machines().get(id).is_some_and(|it| it.facts().has_departed)

@@ -25,6 +25,7 @@ use grapevine_control::wire::wait::Wait;
 use roaring::RoaringBitmap;
 use shared::format::{age, natural, printable};
 use shared::ids::{FileId, PeerId, UserId, Version};
+use shared::wire::condition::Condition;
 use shared::wire::fleet::{MachineState, MachineView};
 use shared::wire::labels::Labels;
 use shared::wire::roster::MachineSource;
@@ -329,6 +330,12 @@ impl Machine {
 
     pub(crate) fn has_condition(&self, wanted: ConditionCode) -> bool {
         self.info.conditions.iter().any(|condition| condition.name == wanted.code())
+    }
+
+    /// Returns the message of an online machine's [`Condition::SourceUnreachable`].
+    pub(crate) fn unreachable_source(&self) -> Option<&str> {
+        let reported = self.info.conditions.iter().find(|it| it.name == Condition::SourceUnreachable.code())?;
+        self.is_online().then_some(&reported.detail)
     }
 
     /// Returns the facts that are the same for every file.

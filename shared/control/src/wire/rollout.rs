@@ -159,6 +159,9 @@ pub struct StagesOut {
     /// One of those machines that reports `deployment_config_invalid`.
     #[serde(default)]
     pub misconfigured: Option<String>,
+    /// The name and message of one of those machines that reports `source_unreachable`.
+    #[serde(default)]
+    pub stalled: Option<String>,
     /// After an abort, names of the machines that have not reported leaving the candidate.
     pub reverting: Vec<String>,
     /// The versions that those machines return to, oldest first. One that has rejected the base returns to an earlier one.

@@ -206,9 +206,9 @@ impl Roster {
             machine.state == MachineState::Offline
                 && (machine.was_online || machine.state_since.elapsed() >= CONNECT_GRACE)
         });
-        let cause = self.machines.values().find_map(unreachable_source).unwrap_or_default();
+        let cause = self.machines.values().find_map(Machine::unreachable_source).unwrap_or_default();
         self.set_condition(Condition::SourceUnreachable, &printable(cause), |machine| {
-            unreachable_source(machine).is_some()
+            machine.unreachable_source().is_some()
         });
         // The conditions of local peers are the server's own.
         self.set_condition(Condition::MachinesUnhealthy, "run `grapevine machines` for details", |machine| {
@@ -258,11 +258,4 @@ fn transfer_event(
     let Progress { held_bytes, bytes_per_second, sources } = report.progress.clone()?;
     let from = sources.into_iter().collect();
     Some(Event::ContentCame { peer, file, version, held_bytes, bytes_per_second, from, owner })
-}
-
-/// Returns the message of an online machine's [`Condition::SourceUnreachable`].
-fn unreachable_source(machine: &Machine) -> Option<&str> {
-    let reported =
-        machine.info.conditions.iter().find(|condition| condition.name == Condition::SourceUnreachable.code())?;
-    machine.is_online().then_some(&reported.detail)
 }

@@ -255,7 +255,7 @@ impl Actor {
         if now >= self.maintenance.due_at {
             self.maintenance.due_at = now + MAINTENANCE_INTERVAL;
             self.close_dead();
-            self.check_origins(now);
+            self.check_reachability(now);
             self.run_maintenance(now);
         }
     }
@@ -346,6 +346,7 @@ impl Actor {
                 self.feed(Input::Bytes { source, request, count: bytes });
                 let Some(received) = chunk else { return };
                 if received.is_valid {
+                    self.reachability.received_valid_chunk();
                     let (run, now) = (Run { first: received.number, count: 1 }, tokio::time::Instant::now());
                     // A late chunk may belong to a download that has ended.
                     if let Some(blob) = self.inventory.partial(received.manifest) {
@@ -368,6 +369,9 @@ impl Actor {
             Event::Down { source, reason } => {
                 if let Some(link) = self.links.remove(&source) {
                     debug!(peer = %link.peer, reason = explain(&reason), "transfer connection closed");
+                    if self.fetcher.active().any(|name| self.fetcher.is_offered_by(source, name)) {
+                        self.record_fault(link.peer, &explain(&reason));
+                    }
                     if link.is_main_to(link.peer) {
                         self.contacts.lost(link.peer, explain(&reason), &mut self.rng);
                     }

@@ -74,7 +74,7 @@ pub enum ContentEvent {
     },
     /// A peer was dropped as a download source.
     Left { peer: PeerId, fault: SourceFault },
-    /// Downloads have no source and their origin is unreachable, with the cause and remedy. `None` on recovery.
+    /// Downloads cannot reach a source, or get nothing from it, with the cause and remedy. `None` on recovery.
     Unreachable(Option<String>),
 }
 

@@ -161,6 +161,7 @@ impl Actor {
 
     /// Disconnects a source that the fetcher has dropped.
     pub(super) fn drop_source(&mut self, source: SourceId, peer: PeerId, fault: SourceFault) {
+        self.record_fault(peer, &fault.to_string());
         self.contacts.lost(peer, fault.to_string(), &mut self.rng);
         if let Some(link) = self.links.remove(&source) {
             link.close(&fault.to_string());

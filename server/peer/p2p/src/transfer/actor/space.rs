@@ -170,7 +170,7 @@ impl Actor {
                 self.space.budget.explain(&self.inventory.blob_dir.dir(), needed_bytes)
             }
             (Stall::NoSpace, None) => NO_SPACE.to_owned(),
-            (Stall::NoSource(reason), _) => reason.to_string(),
+            (Stall::NoSource(reason), _) => self.reachability.fault().map_or_else(|| reason.to_string(), str::to_owned),
         };
         Stalled { cause, reason }
     }
