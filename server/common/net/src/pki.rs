@@ -293,6 +293,14 @@ impl Cluster {
         Ok(Some(peers.collect()))
     }
 
+    /// Returns the labels of a member's next certificate. They are empty unless this machine holds the CA key. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the member registry is unreadable.
+    pub fn granted_labels(&self, machine: PeerId) -> io::Result<Labels> {
+        self.authority().map_or_else(|| Ok(Labels::default()), |authority| authority.registry().labels(machine))
+    }
+
     /// Returns when the member registry last changed, or `None` if this machine has none. Costs one `stat` call.
     pub fn registry_modified(&self) -> Option<SystemTime> {
         self.authority()?.registry().modified().ok()

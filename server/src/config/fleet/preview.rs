@@ -88,7 +88,8 @@ fn group_alike<'a, 'b>(
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for follower in followers {
         let labels: Vec<_> = follower.labels.iter().filter(|label| selected.contains(label)).collect();
-        groups.entry((labels, &follower.local, &follower.unreleased)).or_default().push(follower);
+        let next = follower.next_labels.as_ref().map(|next| Vec::from_iter(next.iter()));
+        groups.entry((labels, next, &follower.local, &follower.unreleased)).or_default().push(follower);
     }
     groups.into_values().collect()
 }
@@ -128,6 +129,12 @@ impl<'a> Survey<'a> {
 
         let Definitions { services, mut problems } = self.proposed.define(machine, local.clone());
         problems.extend(self.proposed.misplaced.clone());
+        if problems.is_empty()
+            && let Some(labels) = &follower.next_labels
+        {
+            let later = self.proposed.define(Machine { labels, ..machine }, local.clone()).problems;
+            problems.extend(later.iter().map(|problem| format!("with the granted labels {labels}: {problem}")));
+        }
         if !problems.is_empty() {
             return Err(problems);
         }

@@ -3,11 +3,12 @@
 use std::fs;
 
 use grapevine_testbed::client::Outcome;
-use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::fleet::{Fleet, cluster_command};
 use grapevine_testbed::node::Node;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 use shared::wire::accounts::UserRole;
+use shared::wire::fleet::MachineState;
 
 use super::Operator;
 use crate::access::add_user_with_token;
@@ -74,6 +75,29 @@ async fn result_reveals_neither_the_servers_files_nor_other_users_deployments() 
             assert_eq!(outcome.status, Some(status), "{outcome:?}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn configuration_must_suit_the_labels_before_and_after_a_renewal() {
+    let fleet = Fleet::cluster(0, &[]);
+    let operator = Operator::new(&fleet);
+    let workspace = &operator.workspace;
+    let _machines = [follower(&fleet, "db", &[]).await, follower(&fleet, "web", &[]).await];
+    let pinned = "[[peer.deploy]]\nname = 'alice/pinned'\nlabels = 'model=pinned'\npath = '/srv/shop'\n";
+    workspace.write("fleet/shop.toml", format!("{SHOP}{pinned}"));
+    workspace.run("push fleet --dry-run");
+
+    let web = fleet.wait_for_machine("web", MachineState::Online).await.id.to_string();
+    cluster_command(fleet.server.dir(), &["label", &web, "model=pinned"]);
+    let refusal =
+        "1 of 2 machines (web) would refuse this fleet configuration: with the granted labels host=web,model=pinned: ";
+    workspace.refuses("push fleet --dry-run", refusal);
+
+    // Until the renewal, the machine has only the first table.
+    let pinned = pinned.replace("/srv/shop", "/srv/pinned");
+    assert_eq!(operator.preview(&format!("{SHOP}{pinned}"))[0], "adds alice/shop on 2 machines: db, web");
+    workspace.write("fleet/shop.toml", format!("{SHOP}labels = 'host=web'\nafter = 'alice/pinned'\n{pinned}"));
+    workspace.refuses("push fleet --dry-run", "alice/shop waits for alice/pinned");
 }
 
 #[tokio::test]

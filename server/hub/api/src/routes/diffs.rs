@@ -96,8 +96,9 @@ pub(crate) async fn preview(
         (readers, _) => readers,
     };
 
-    let mut followers = state.swarm.fleet().followers(name, |name| audience.may_see(name));
-    followers.retain(|follower| readers.as_ref().is_none_or(|readers| follower.labels.has_all(readers)));
+    let followers =
+        state.swarm.fleet().followers(name, readers.clone().unwrap_or_default(), |name| audience.may_see(name)).await;
+    let followers = followers.map_err(|error| ApiError::Internal(error.into()))?;
     let predictor = if followers.is_empty() { None } else { predictor };
     if predictor.is_some() && upload.size_bytes > MAX_FLEET_ARCHIVE_BYTES {
         return Err(PreviewError::TooLarge("of more than 64 MiB").into());
@@ -133,7 +134,7 @@ pub(crate) async fn refuse_misplaced(
     predictor: Option<Predictor>,
 ) -> Result<StagedBlob, ApiError> {
     let Some(Predictor { find_misplaced, .. }) = predictor else { return Ok(upload) };
-    if state.swarm.fleet().followers(name, |_| false).is_empty() {
+    if !state.swarm.fleet().has_followers(name) {
         return Ok(upload);
     }
 
