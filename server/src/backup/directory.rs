@@ -67,13 +67,22 @@ impl BackupDir {
 
     /// Locks a complete backup for reading, and returns its manifest. Works on read-only media.
     pub(super) fn open(path: &Path) -> Result<(Self, BackupManifest), BackupError> {
+        let dir = Self::lock_shared(path)?;
+        let manifest = dir.complete_manifest()?;
+        Ok((dir, manifest))
+    }
+
+    pub(super) fn lock_shared(path: &Path) -> Result<Self, BackupError> {
         let root = Location::in_backup(path);
         root.access(|path| fs::read_dir(path)).map_err(|error| BackupError::unusable(path, error))?;
         let mut dir = Self { root, lock: None };
         dir.lock = dir.open_lock(OFlags::RDONLY).ok();
         dir.lock.iter().try_for_each(|lock| check_lock(lock.try_lock_shared(), path))?;
-        let manifest = dir.manifest()?.ok_or_else(|| BackupError::Incomplete(path.to_owned()))?;
-        Ok((dir, manifest))
+        Ok(dir)
+    }
+
+    pub(super) fn complete_manifest(&self) -> Result<BackupManifest, BackupError> {
+        self.manifest()?.ok_or_else(|| BackupError::Incomplete(self.root.path.clone()))
     }
 
     /// Returns the manifest of the latest state.

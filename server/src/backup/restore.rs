@@ -34,10 +34,14 @@ impl Plan {
     /// # Errors
     /// Fails if `dir` holds no complete backup or lacks that state, or `data_dir` is not empty.
     pub(crate) fn new(dir: &Path, state: Option<u64>, data_dir: &Path) -> Result<Self, BackupError> {
-        let (backup, latest) = BackupDir::open(dir)?;
+        // An earlier state may be all that damage has left.
+        let backup = BackupDir::lock_shared(dir)?;
+        let latest = backup.complete_manifest();
         let manifest = match state {
-            Some(generation) if generation != latest.generation => backup.earlier_manifest(generation)?,
-            Some(_) | None => latest,
+            Some(generation) if !latest.as_ref().is_ok_and(|it| it.generation == generation) => {
+                backup.earlier_manifest(generation)?
+            }
+            Some(_) | None => latest?,
         };
 
         check_separate(dir, data_dir)?;
