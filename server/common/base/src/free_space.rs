@@ -108,7 +108,8 @@ impl FreeSpace {
     }
 }
 
-fn device(dir: &Path) -> Option<u64> {
+/// Identifies the disk that holds `dir`.
+pub fn device(dir: &Path) -> Option<u64> {
     Some(dir.metadata().ok()?.dev())
 }
 
@@ -148,7 +149,7 @@ pub fn reserve_unclaimed(dir: &Path, demand: Demand) -> io::Result<Reservation> 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Priority {
     Prompt,
-    /// Waits for the other writers, which may need less than they have reserved.
+    /// Waits for the other writers if only their reservations are in the way. They may need less than those.
     Patient,
     Last,
 }
@@ -173,7 +174,9 @@ fn take(dir: &Path, demand: Demand, priority: Priority) -> io::Result<Reservatio
                 ledger.add_writer(measured.free_bytes, demand.size_bytes);
                 return Ok(Reservation { device: Some(device) });
             }
-            Err(_) if priority == Priority::Patient && ledger.has_writers() => WRITER_ENDED.wait(&mut ledgers),
+            Err(_) if priority == Priority::Patient && measured.check(demand.total_bytes()).is_ok() => {
+                WRITER_ENDED.wait(&mut ledgers);
+            }
             Err(full) => return Err(full),
         }
     }

@@ -156,7 +156,7 @@ impl Deployer {
             last_claim: AtomicU64::new(clock::now_ms()),
             changed: watch::Sender::new(()),
             known: watch::Sender::new(known.clone()),
-            group_states: Arc::new(GroupStates::load(data_dir, &known)),
+            group_states: Arc::new(GroupStates::load(data_dir)),
             results: ExportResults::default(),
             tasks: tasks.clone(),
         });
@@ -377,11 +377,11 @@ impl Deployer {
 
     /// Deletes the spares, and makes the deployments of `update` delete their previous release if `bytes` fit only without
     /// it.
-    pub fn request_room(&self, update: &FileUpdate, bytes: u64) {
+    pub fn request_room(&self, update: &FileUpdate, bytes: u64, full_device: Option<u64>) {
         self.room.request(&self.tasks);
         self.candidates
             .lock()
-            .request_room(update, RoomRequest { content: update.content, bytes, at_ms: self.now_ms() });
+            .request_room(update, RoomRequest { content: update.content, bytes, full_device, at_ms: self.now_ms() });
     }
 
     /// Returns where `update`, which is a version or a candidate, is deployed.

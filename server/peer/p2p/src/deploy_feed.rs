@@ -122,8 +122,8 @@ impl Observer for Deployer {
         Self::destination(self, update)
     }
 
-    fn request_room(&self, update: &FileUpdate, bytes: u64) {
-        Self::request_room(self, update, bytes);
+    fn request_room(&self, update: &FileUpdate, bytes: u64, full_device: Option<u64>) {
+        Self::request_room(self, update, bytes, full_device);
     }
 
     fn candidate_content(&self, event: &ContentEvent) {

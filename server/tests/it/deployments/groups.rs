@@ -5,6 +5,7 @@ use std::fs;
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::deployment::Deployment;
 use grapevine_testbed::fleet::Fleet;
+use grapevine_testbed::wait::eventually;
 use serde_json::json;
 
 use crate::applications::wait_for_output;
@@ -68,6 +69,24 @@ async fn drain_survives_a_new_name_and_a_new_order_of_the_tables() {
 
 mod slow {
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn machine_that_has_lost_its_phase_is_undrained_once_it_is_healthy() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        let site =
+            Deployment::new("alice/site", workspace.path("live")).with("drain", command(&workspace, "touch out"));
+        let site = site.with("undrain", command(&workspace, "rm -f out"));
+        let mut machine = fleet.new_machine("web").deploy(&site).start().await;
+        workspace.write("site/page", "one");
+        workspace.run("push site");
+
+        machine.stop();
+        workspace.write("out", "");
+        fs::remove_file(machine.dir().join("changes.json")).unwrap();
+        machine.restart();
+        eventually("it is undrained", async || !workspace.path("out").exists()).await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn one_of_250_sites_with_the_same_reload_changes_while_another_is_failing() {

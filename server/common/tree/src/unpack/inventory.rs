@@ -41,12 +41,15 @@ impl Inventory {
         Self(listing.entries().map(|listed| [digest(&listed.entry.path), listed.stamp.unwrap_or_default()]).collect())
     }
 
-    /// Accepts the present state of `tree` as correct.
+    /// Accepts the present state of `tree` as correct, except in files with further links. The release that runs meanwhile may
+    /// have written to those.
     pub fn take(listing: &Listing, tree: &Path) -> Self {
         let mut base = Base::open(Some(tree));
-        let record = |Listed { entry, .. }| {
+        let record = |Listed { entry, stamp: unpacked, .. }| {
             base.advance(&entry);
-            [digest(&entry.path), stamp(base.stat(&entry).as_ref())]
+            let found = base.stat(&entry);
+            let is_linked = found.is_some_and(|it| FileType::from_raw_mode(it.st_mode).is_file() && it.st_nlink > 1);
+            [digest(&entry.path), unpacked.filter(|_| is_linked).unwrap_or_else(|| stamp(found.as_ref()))]
         };
         Self(listing.entries().map(record).collect())
     }

@@ -9,12 +9,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use grapevine_base::private_file;
-use grapevine_control::wire::deploy_state::{GroupRecord, GroupState, Phase};
+use grapevine_control::wire::deploy_state::GroupRecord;
 use grapevine_tree::TreeError;
 use parking_lot::Mutex;
 use tracing::warn;
 
-use crate::deploy::deployment::Deployment;
 use crate::deploy::error::DeployError;
 use crate::deploy::releases::releases_path;
 
@@ -49,27 +48,29 @@ pub(super) struct GroupStates {
     path: PathBuf,
     /// The content of the file. Locked while that is written.
     records: Mutex<Records>,
+    /// Whether the peer has started without a readable file.
+    is_lost: bool,
 }
 
 impl GroupStates {
-    /// `known` has the deployments of the previous run.
-    pub(super) fn load(data_dir: &Path, known: &[Deployment]) -> Self {
+    pub(super) fn load(data_dir: &Path) -> Self {
         let path = data_dir.join(FILE);
-        let mut records = match fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
-            Ok(records) => Records(records),
-            Err(error) if error.kind() == ErrorKind::NotFound => Records::default(),
-            Err(error) => {
+        let stored = fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)).inspect_err(|error| {
+            if error.kind() != ErrorKind::NotFound {
                 warn!("[Deploy] {} is damaged ({error}); undraining each service that is healthy", path.display());
-                possibly_drained(known)
             }
-        };
+        });
+        let is_lost = stored.is_err();
+
         // A crash may have cut the removal of a service short. One that is added later has no part in that change.
-        records.retain(|path| releases_path(path).exists());
-        Self { path, records: Mutex::new(records) }
+        let mut records = Records(stored.unwrap_or_default());
+        records.retain(|path| fs::exists(releases_path(path)).unwrap_or(true));
+        Self { path, records: Mutex::new(records), is_lost }
     }
 
-    pub(super) fn find(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
-        self.records.lock().find(paths)
+    /// Returns `None` if their records may have been lost.
+    pub(super) fn find(&self, paths: &BTreeSet<PathBuf>) -> Option<Vec<GroupRecord>> {
+        Some(self.records.lock().find(paths)).filter(|found| !(self.is_lost && found.is_empty()))
     }
 
     pub(super) fn replace(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), DeployError> {
@@ -84,14 +85,10 @@ impl GroupStates {
     }
 }
 
-fn possibly_drained(known: &[Deployment]) -> Records {
-    let paths = known.iter().filter(|it| it.service.undrain.is_some()).map(|it| it.artifact.path.clone()).collect();
-    let state = GroupState { phase: Phase::Draining, ..GroupState::default() };
-    Records(vec![GroupRecord { paths, state, ..GroupRecord::default() }])
-}
-
 #[cfg(test)]
 mod tests {
+    use grapevine_control::wire::deploy_state::{GroupState, Phase};
+
     use super::*;
 
     fn paths(names: &str) -> BTreeSet<PathBuf> {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 
 use futures_util::FutureExt as _;
 use grapevine_base::blocking::spawn_blocking;
-use grapevine_base::free_space::{self, Demand, Reclaim, Reservation, check_free_space, release_deleted};
+use grapevine_base::free_space::{self, Demand, Reclaim, Reservation, check_free_space, device, release_deleted};
 use grapevine_base::shutdown::Tasks;
 use grapevine_tree::remove::remove_tree;
 use grapevine_tree::{TreeError, clones};
@@ -161,35 +161,34 @@ impl Room {
             return Ok(reservation);
         }
 
+        // The estimates decide, because a disk may free the space only later, or once a blob has gone too.
         let previous = releases.dispensable(need.wanted)?;
-        let set_aside = if need.is_least { self.set_aside_on(dir) } else { Vec::new() };
-        let freed = previous.iter().chain(&set_aside).map(|(_, space)| *space).fold(Space::default(), Space::plus);
-        if !self.would_fit(dir, need.space, freed) {
-            return Ok(reserve()?);
+        let mut freed = previous.as_ref().map_or_default(|(_, space)| *space);
+        let mut oldest = if need.is_least { self.set_aside_on(dir) } else { Vec::new() }.into_iter();
+        let mut doomed = Vec::new();
+        while !self.would_fit(dir, need.space, freed) {
+            let Some(files) = oldest.next() else { return Ok(reserve()?) };
+            freed = freed.plus(unshared_space(&files, |_, found| found.nlink() > 1));
+            doomed.push(files);
         }
 
         if let Some((previous, _)) = previous {
             info!("[Deploy] deleting {} to make room for a new release", previous.display());
             releases.delete_release(&previous);
         }
-        // That release may have had written files too, which are the newest.
-        for (files, _) in if need.is_least { self.set_aside_on(dir) } else { Vec::new() } {
-            if let Ok(reservation) = reserve() {
-                return Ok(reservation);
-            }
+        for files in doomed {
             warn!("[Deploy] deleting the files that were set aside in {}, because the disk is full", files.display());
             remove_tree(&files)?;
         }
         Ok(reserve()?)
     }
 
-    /// Returns what all deployments have set aside on the disk of `dir`, oldest first, each with its space.
-    fn set_aside_on(&self, dir: &Path) -> Vec<(PathBuf, Space)> {
-        let device = |dir: &Path| dir.metadata().ok().map(|found| found.dev());
+    /// Returns what all deployments have set aside on the disk of `dir`, oldest first.
+    fn set_aside_on(&self, dir: &Path) -> Vec<PathBuf> {
         let mut all: Vec<_> = self.all().iter().flat_map(|releases| releases.set_aside()).collect();
         all.retain(|(_, files)| device(files) == device(dir));
         all.sort();
-        all.into_iter().map(|(_, files)| (files.clone(), unshared_space(&files, |_, _| false))).collect()
+        all.into_iter().map(|(_, files)| files).collect()
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::error_chain::explain;
+use grapevine_base::free_space::device;
 use grapevine_control::wire::condition_code::ConditionCode;
 use grapevine_control::wire::deploy_state::{GroupRecord, State};
 use grapevine_control::wire::slot::ServiceReport;
@@ -59,6 +60,8 @@ struct Worker {
     ready_check: OnceLock<Result<UrlCheck, String>>,
     /// Opened on first use, and then kept for its lock.
     releases: Mutex<Option<Arc<Releases>>>,
+    /// The latest warning about files that were set aside.
+    set_aside: Mutex<Option<String>>,
 }
 
 /// Runs the deployments of one group. Each has the index of its slot, and its last report in an earlier sequence.
@@ -81,6 +84,7 @@ pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Deployment, 
             health_check: OnceLock::new(),
             ready_check: OnceLock::new(),
             releases: Mutex::default(),
+            set_aside: Mutex::default(),
         };
         Member::new(worker, deployment, former)
     };
@@ -147,9 +151,9 @@ impl Worker {
         Ok(())
     }
 
-    async fn review_set_aside(&self) {
-        if let Ok(found) = self.on_disk(|releases, _| Ok(releases.describe_set_aside())).await {
-            self.deployer.report_warning(&self.deployment, Warning::SetAside, found);
+    fn report_set_aside(&self, warning: Option<String>) {
+        if std::mem::replace(&mut *self.set_aside.lock(), warning.clone()) != warning {
+            self.deployer.report_warning(&self.deployment, Warning::SetAside, warning);
         }
     }
 
@@ -234,10 +238,10 @@ impl GroupHost for GroupWorker {
         self.deployer.report(&self.indices, group, deployments);
     }
 
-    async fn load(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
+    async fn load(&self, paths: &BTreeSet<PathBuf>) -> Option<Vec<GroupRecord>> {
         let states = Arc::clone(&self.deployer.group_states);
         let paths = paths.clone();
-        self.deployer.blocking(move || Ok(states.find(&paths))).await.unwrap_or_default()
+        self.deployer.blocking(move || Ok(states.find(&paths))).await.ok()?
     }
 
     async fn save(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), String> {
@@ -296,7 +300,7 @@ impl Host for Worker {
         let (state, problem, set_aside, releases) = opened?;
         *self.releases.lock() = Some(releases);
         self.deployer.report_problem(self.index, ConditionCode::Linked, problem);
-        self.deployer.report_warning(&self.deployment, Warning::SetAside, set_aside);
+        self.report_set_aside(set_aside);
         Ok(state)
     }
 
@@ -382,14 +386,18 @@ impl Host for Worker {
                 self.on_disk(move |releases, artifact| perform(task, releases, artifact)).await?;
                 self.deployer.apply_configuration().await?;
             }
-            Task::MakeRoom(RoomRequest { content, bytes, .. }) => {
+            Task::MakeRoom(RoomRequest { content, bytes, full_device, .. }) => {
                 let room = Arc::clone(&self.deployer.room);
-                let need = Need { space: Space::of_bytes(bytes), written_bytes: 0, wanted: content, is_least: true };
-                self.on_disk(move |releases, _| room.make(releases, need).map(drop)).await?;
+                let make = move |releases: &Releases, _: &Artifact| {
+                    let is_least = full_device.is_some() && full_device == device(releases.path());
+                    let need = Need { space: Space::of_bytes(bytes), written_bytes: 0, wanted: content, is_least };
+                    room.make(releases, need).map(drop)
+                };
+                self.on_disk(make).await?;
             }
             Task::Prune(None) => {
                 self.tidy().await?;
-                self.review_set_aside().await;
+                self.report_set_aside(self.on_disk(|releases, _| Ok(releases.describe_set_aside())).await?);
             }
             // It would cost a search for damage that no command can have done.
             Task::Expose(_) if self.deployment.artifact.check.is_none() => {}

@@ -212,7 +212,8 @@ impl Actor {
         let observers = self.observers.clone();
         let destination = Box::new(move |update: &FileUpdate| observers.destination(update));
         let observers = self.observers.clone();
-        let request_room = Box::new(move |update: &FileUpdate, bytes| observers.request_room(update, bytes));
+        let request_room =
+            Box::new(move |update: &FileUpdate, bytes, device| observers.request_room(update, bytes, device));
         let observers = self.observers.clone();
         let stalled = Box::new(move |update: &_, stalled: &_| observers.stalled(endpoint, update, stalled));
         let observers = self.observers.clone();

@@ -62,7 +62,8 @@ pub trait Observer: Debug + Send + Sync {
         None
     }
     /// Called when the download of a version or candidate needs `bytes` that do not fit.
-    fn request_room(&self, _update: &FileUpdate, _bytes: u64) {}
+    /// `full_device` is the disk without whose space it cannot go on, if there is one.
+    fn request_room(&self, _update: &FileUpdate, _bytes: u64, _full_device: Option<u64>) {}
     /// Called before a confidential version is reported, which has no content then, and when the machine's labels
     /// change. Called without a restriction for the update that ends the file's confidential versions.
     fn confidential(&self, _update: &Arc<FileUpdate>, _restriction: Option<&Restriction>) {}
@@ -129,8 +130,8 @@ impl Observer for Observers {
         self.0.iter().find_map(|observer| observer.destination(update))
     }
 
-    fn request_room(&self, update: &FileUpdate, bytes: u64) {
-        self.0.iter().for_each(|observer| observer.request_room(update, bytes));
+    fn request_room(&self, update: &FileUpdate, bytes: u64, full_device: Option<u64>) {
+        self.0.iter().for_each(|observer| observer.request_room(update, bytes, full_device));
     }
 
     fn confidential(&self, update: &Arc<FileUpdate>, restriction: Option<&Restriction>) {

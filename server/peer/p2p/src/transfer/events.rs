@@ -89,7 +89,7 @@ impl fmt::Debug for Reporter {
 
 type FindDestination = dyn Fn(&FileUpdate) -> Option<Destination> + Send + Sync;
 type ReportStall = dyn Fn(&Arc<FileUpdate>, &Stalled) + Send + Sync;
-type RequestRoom = dyn Fn(&FileUpdate, u64) + Send + Sync;
+type RequestRoom = dyn Fn(&FileUpdate, u64, Option<u64>) + Send + Sync;
 
 /// Receives the events of a transfer task.
 pub(crate) struct Listeners {

@@ -32,8 +32,8 @@ pub trait GroupHost: Debug + Send + Sync + 'static {
     fn next_claim(&self) -> u64;
     /// Reports the group, once any state has been read, and then each deployment. May repeat the previous reports.
     fn report(&self, group: Option<ServiceReport>, deployments: Vec<Report>);
-    /// Returns the stored states of the groups that have had any of `paths`.
-    fn load(&self, paths: &BTreeSet<PathBuf>) -> impl Future<Output = Vec<GroupRecord>> + Send;
+    /// Returns the stored states of the groups that have had any of `paths`, or `None` if those may have been lost.
+    fn load(&self, paths: &BTreeSet<PathBuf>) -> impl Future<Output = Option<Vec<GroupRecord>>> + Send;
     /// Replaces what is stored for `paths`.
     fn save(
         &self,
@@ -130,6 +130,8 @@ pub struct Wanted {
 pub struct RoomRequest {
     pub content: Option<ContentHash>,
     pub bytes: u64,
+    /// The disk without whose space the download cannot go on.
+    pub full_device: Option<u64>,
     pub at_ms: u64,
 }
 

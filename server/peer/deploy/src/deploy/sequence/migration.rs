@@ -10,7 +10,9 @@ use crate::deploy::sequence::planner::Id;
 impl<H: Host> Sequence<H> {
     /// Returns the copies of the group's state that these deployments have, and gives their states the current format.
     pub(super) fn migrate(&mut self, ids: &[Id]) -> Vec<GroupRecord> {
-        let has_copies = self.members.iter().any(|member| member.state.service.is_some());
+        // A crash may have come after the migration of the only file with a copy.
+        let is_migrated = |state: &State| state.format == Format::Releases && *state != State::default();
+        let has_copies = self.members.iter().any(|member| member.saved.service.is_some() || is_migrated(&member.saved));
         let slot = self.facts().is_paced().then_some(HeldSlot { number: self.number, soak_ms: 0, has_failed: false });
 
         let mut records = Vec::new();

@@ -3,7 +3,7 @@
 //! Every state file is written before the step that depends on it. So after a crash, each has the state from either before or
 //! after the last save, and the group can continue from any of them.
 
-use grapevine_control::wire::deploy_state::{GroupRecord, GroupState, Phase, State, TrialStep};
+use grapevine_control::wire::deploy_state::{Format, GroupRecord, GroupState, Phase, State, TrialStep};
 use grapevine_control::wire::slot::Maintenance;
 
 use crate::deploy::sequence::Sequence;
@@ -59,11 +59,7 @@ impl<H: Host> Sequence<H> {
     /// Takes up the deployments whose states have just been read, and waits for what an earlier run may have left running.
     pub(super) async fn recover(&mut self, new: &[Id]) {
         let is_boot = self.members.iter().all(|member| member.life == Life::Booting);
-        let mut records = Vec::new();
-        if self.saved.is_none() {
-            records = self.host.load(&self.paths(|_| true)).await;
-            self.saved = Some(records.clone());
-        }
+        let records = if self.saved.is_none() { self.load_records(is_boot).await } else { Vec::new() };
         self.take_up(new, records);
 
         // Servers need the live versions now, although the rest may take long.
@@ -77,6 +73,21 @@ impl<H: Host> Sequence<H> {
             self.begin_start();
             self.is_starting &= self.state.slot.is_some() || !self.facts().is_paced();
         }
+    }
+
+    /// Suppose that a machine is drained, and gets an empty data directory. It would never return to its load balancer, so a
+    /// group whose record may have been lost is undrained once it is healthy.
+    async fn load_records(&mut self, is_boot: bool) -> Vec<GroupRecord> {
+        if let Some(records) = self.host.load(&self.paths(|_| true)).await {
+            return self.saved.insert(records).clone();
+        }
+
+        let may_be_drained =
+            |it: &Member<H>| it.state.format == Format::Releases && it.is_in_use() && it.service().undrain.is_some();
+        let phase = if is_boot && self.members.iter().any(may_be_drained) { Phase::Undraining } else { Phase::Serving };
+        // It has no paths, so the next save differs from it, and creates the file.
+        self.saved = Some(vec![GroupRecord::default()]);
+        vec![GroupRecord { state: GroupState { phase, ..GroupState::default() }, ..GroupRecord::default() }]
     }
 
     fn take_up(&mut self, new: &[Id], records: Vec<GroupRecord>) {

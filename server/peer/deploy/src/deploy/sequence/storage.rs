@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use grapevine_control::wire::deploy_state::{GroupRecord, GroupState, Phase};
+use grapevine_control::wire::deploy_state::{Format, GroupRecord, GroupState, Phase};
 use tracing::warn;
 
 use crate::deploy::sequence::Sequence;
@@ -21,11 +21,11 @@ impl<H: Host> Sequence<H> {
     /// open for longer, and never a new release without its slot.
     pub(super) async fn save(&mut self) -> Result<(), String> {
         if self.state == GroupState::default() {
-            let deployments = self.save_deployments().await;
+            let deployments = self.save_deployments(true).await;
             self.save_group().await.and(deployments)
         } else {
             let group = self.save_group().await;
-            self.save_deployments().await.and(group)
+            self.save_deployments(group.is_ok()).await.and(group)
         }
     }
 
@@ -45,7 +45,8 @@ impl<H: Host> Sequence<H> {
         Ok(())
     }
 
-    async fn save_deployments(&mut self) -> Result<(), String> {
+    /// A file that has yet to be migrated may have the only copy of the group's state, unless `may_migrate`.
+    async fn save_deployments(&mut self, may_migrate: bool) -> Result<(), String> {
         let has_passed = self.state.phase >= if self.has_drain() { Phase::Undraining } else { Phase::Serving };
 
         let mut result = Ok(());
@@ -60,7 +61,8 @@ impl<H: Host> Sequence<H> {
                 }
             }
 
-            if member.state != member.saved && member.loaded.is_ok() {
+            let may_save = member.loaded.is_ok() && (may_migrate || member.saved.format == Format::Releases);
+            if may_save && member.state != member.saved {
                 match member.host.perform(Task::Save(Box::new(member.state.clone()))).await {
                     Ok(()) => member.saved = member.state.clone(),
                     Err(message) => result = Err(message),

@@ -382,7 +382,7 @@ impl Actor {
             Verdict::Valid => self.feed(Input::Checked { manifest: name, is_right: true }),
             Verdict::HashMismatch => self.feed(Input::Checked { manifest: name, is_right: false }),
             Verdict::NeedsRoom(bytes) => {
-                self.request_room(name, bytes);
+                self.request_room(name, bytes, None);
                 self.feed(Input::Forget { manifest: name });
                 self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + ROOM_DELAY));
             }
@@ -465,7 +465,7 @@ impl Actor {
             self.update_space_budget(Instant::now());
         }
         if self.space.budget.available_bytes() < believed_bytes {
-            self.request_room(name, 0);
+            self.request_room(name, 0, None);
             return self.blobs.update(name, |activity| activity.retry_at = Some(Instant::now() + ROOM_DELAY));
         }
         self.report_stalled(self.blobs.purposes(name), &Stalled { cause: Cause::Disk, reason });

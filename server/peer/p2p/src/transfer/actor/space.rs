@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
-use grapevine_base::free_space::Claim;
+use grapevine_base::free_space::{Claim, device};
 use grapevine_blob::placed::Placed;
 use shared::content::io::Input;
 use shared::content::manifest::Manifest;
@@ -94,9 +94,20 @@ impl Actor {
             let gained_bytes = freed_bytes.saturating_sub(self.blobs.activity(name).inherited.map_or(0, |it| it.bytes));
             let is_elsewhere = self.placement(name).is_some_and(|placement| placement.is_elsewhere);
             let needed_bytes = self.fetcher.space_needed(name).unwrap_or_default();
-            self.request_room(name, needed_bytes.saturating_sub(if is_elsewhere { 0 } else { gained_bytes }));
+            let bytes = needed_bytes.saturating_sub(if is_elsewhere { 0 } else { gained_bytes });
+            self.request_room(name, bytes, self.full_device(name));
         }
         partials
+    }
+
+    /// Returns the disk whose space a download waits for, unless it waits for the quota.
+    fn full_device(&self, name: ManifestHash) -> Option<u64> {
+        let size_bytes = self.size_bytes(name)?;
+        match self.placement(name).filter(|placement| placement.is_elsewhere && placement.room_bytes() < size_bytes) {
+            Some(placement) => device(placement.destination.dir()),
+            None if matches!(self.space.budget, SpaceBudget::Disk(_)) => device(&self.inventory.blob_dir.dir()),
+            None => None,
+        }
     }
 
     /// Returns the bytes of a download that go to placed files on another disk. Until its headers are known, that is all of
@@ -176,9 +187,9 @@ impl Actor {
     }
 
     /// Lets the deployments of a download delete an old release. A prefetch may never be published, and gets no room.
-    pub(super) fn request_room(&self, name: ManifestHash, bytes: u64) {
+    pub(super) fn request_room(&self, name: ManifestHash, bytes: u64, full_device: Option<u64>) {
         for update in self.blobs.purposes(name).iter().filter_map(Purpose::reported) {
-            (self.listeners.request_room)(&update, bytes);
+            (self.listeners.request_room)(&update, bytes, full_device);
         }
     }
 

@@ -206,8 +206,8 @@ impl GroupHost for GroupHandle {
         self.handles().zip(&deployments).for_each(|(handle, report)| handle.report(report));
     }
 
-    async fn load(&self, paths: &BTreeSet<PathBuf>) -> Vec<GroupRecord> {
-        self.0.lock().disk.groups.find(paths)
+    async fn load(&self, paths: &BTreeSet<PathBuf>) -> Option<Vec<GroupRecord>> {
+        Some(self.0.lock().disk.groups.find(paths))
     }
 
     async fn save(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), String> {

@@ -315,6 +315,10 @@ impl Peer {
         let mut members = Vec::new();
         for deployment in service {
             let report = former.iter().find(|slot| slot.deployment.artifact.path == deployment.artifact.path);
+            // A name is done only when its further deployment is too.
+            if deployment.removal().is_none() && report.is_none_or(|slot| slot.deployment.removal().is_some()) {
+                self.status.names.entry(index_of(&deployment)).and_modify(|status| status.result = None);
+            }
             let inherited = report.and_then(|slot| slot.report.as_ref().and(slot.inherited.clone()));
             let is_changed =
                 report.is_none_or(|it| it.is_changed || it.deployment != deployment || it.report.is_none());
