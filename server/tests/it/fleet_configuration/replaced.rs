@@ -11,6 +11,7 @@ async fn serve_shop(fleet: &Fleet) -> (Operator, Node) {
     let web = Operator::machine(fleet, "web-1", &[]).await;
     operator.define("shop", &["web-1"], "health", "");
     operator.push_configuration(0);
+    operator.workspace.run("policy fleet --soak 200ms");
     operator.push("shop", "one", " --wait 1m", 0);
     operator.take_reloads();
     (operator, web)
@@ -31,7 +32,9 @@ mod slow {
         let (operator, _web) = serve_shop(&fleet).await;
         operator.edit_shop("web-1/shop", "web-1/moved");
         operator.edit_shop(r#""health""#, r#""helth""#);
-        assert!(operator.push_configuration(1).contains("alice/shop fails in place of another deployment"));
+        let moved = operator.workspace.path("web-1/moved");
+        let cause = format!("alice/shop fails in place of another deployment: at the new path {}", moved.display());
+        assert!(operator.push_configuration(1).contains(&cause));
         operator.workspace.run("status shop --wait 1m");
         assert_eq!(operator.take_reloads()[..2], ["web-1 shop one", "web-1 shop one"]);
         let state = operator.workspace.read("web-1/.shop.releases/state.json");

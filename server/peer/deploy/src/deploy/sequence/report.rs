@@ -269,8 +269,13 @@ impl<H: Host> Facts<'_, H> {
         if is_done { outcome(Some(Ok(()))) } else { None }
     }
 
-    /// Begins the message of a failed version with the state of the live release, if that does not work either.
+    /// Begins the message of a failed version with its path if that is new, or with the state of the live release if that
+    /// does not work either.
     pub(super) fn explain(&self, id: Id, message: String) -> String {
+        if self[id].removal().is_none() && self.is_moving(id) {
+            return format!("at the new path {}: {message}", self[id].artifact().path.display());
+        }
+
         let Some(Release { version, .. }) = &self[id].state.releases.live else { return message };
         match self.health(id) {
             Health::Passed | Health::Unknown => message,
