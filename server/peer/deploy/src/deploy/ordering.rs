@@ -1,5 +1,6 @@
 //! Decides which other name a deployment waits for, and whether it has applied its definition. Does no I/O.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use grapevine_base::names::QualifiedName;
@@ -47,15 +48,20 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
 
     /// Returns for each deployment the names that must be live before it changes to other content.
     pub fn awaited(all: &[Self]) -> Vec<Vec<QualifiedName>> {
+        let mut defined: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for view in all.iter().filter(|it| it.deployment.removal().is_none()) {
+            defined.entry(view.deployment.name()).or_default().push(view);
+        }
+
         let lagging = all.iter().find(|it| it.is_lagging_configuration());
         let awaited = |view: &Self| match (&view.deployment.service.source, lagging) {
             (Source::Fleet(_), Some(configuration)) => vec![configuration.deployment.name().clone()],
-            _ => view.awaited_after(all),
+            _ => view.awaited_after(&defined),
         };
         all.iter().map(awaited).collect()
     }
 
-    fn awaited_after(&self, all: &[Self]) -> Vec<QualifiedName> {
+    fn awaited_after(&self, defined: &BTreeMap<&QualifiedName, Vec<&Self>>) -> Vec<QualifiedName> {
         let has_started = self.report.is_none_or(|report| report.has_started);
         // Suppose that bad code has broken the service, and new settings have therefore failed too. The fix of the code must
         // not wait for them.
@@ -64,11 +70,7 @@ impl<W: Deref<Target = Wanted>> View<'_, W> {
             let is_hopeless = is_failing && matches!(other.result(), Some(Err(_)));
             if has_started && !is_hopeless { other.has_latest_push() } else { other.is_linked() }
         };
-        let is_live = |name: &QualifiedName| {
-            let mut named =
-                all.iter().filter(|it| it.deployment.name() == name && it.deployment.removal().is_none()).peekable();
-            named.peek().is_some() && named.all(is_ready)
-        };
+        let is_live = |name: &QualifiedName| defined.get(name).is_some_and(|all| all.iter().copied().all(is_ready));
         self.deployment.artifact.after.iter().filter(|name| !is_live(name)).cloned().collect()
     }
 
