@@ -59,7 +59,10 @@ pub(super) async fn policy(flags: PolicyFlags) -> anyhow::Result<()> {
     }
     writeln!(out, "{}", rollout::describe_policy(name.as_str(), policy.as_ref()))?;
     if let Some(release) = release.as_ref().filter(|_| is_declared) {
-        writeln!(out, "{name}: the policy is that of the service {}", printable(&release.services.join(", ")))?;
+        match release.services.as_slice() {
+            [] => writeln!(out, "{name}: the policy is that of its deployment")?,
+            names => writeln!(out, "{name}: the policy is that of the service {}", printable(&names.join(", ")))?,
+        }
     }
     if let Some(readers) = release.and_then(|release| release.readers) {
         writeln!(out, "{name}: confidential; the readers are the machines with {readers}")?;

@@ -188,9 +188,9 @@ mod slow {
         assert_eq!(web.pages(), ["good"; 2]);
 
         web.workspace.run("policy site --clear");
-        let failed = web.workspace.command("policy site").output().unwrap();
-        assert_eq!(failed.stdout, b"site: no policy; a push reaches all machines at once\n");
-        web.push("direct", " --wait 1m", 0);
+        let default = "site: --stages 1,100% --max-parallel 25% --max-failures 0 --soak 10s\n\
+                       site: the policy is that of its deployment\n";
+        assert_eq!(web.workspace.run("policy site"), default);
     }
 
     #[tokio::test]
