@@ -203,7 +203,7 @@ command.wait()";
         let _peer = fleet.new_machine("web-11").deploy(&deployment).start().await;
         shop.wait_for("status code", "healthy on 2 of 3").await;
         shop.workspace.run("rollout resume code");
-        shop.wait_for("status shop", "passed on 2 of 3; failed on web-11").await;
+        shop.wait_for("status shop", "runs: v2 on 2\nrollout of v2: failed on web-11: check: absent-npm").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -61,6 +61,7 @@ impl Shop {
         require(&["curl", "haproxy"]);
         let workspace = Workspace::new(fleet);
         write_script(workspace.path("step"), STEP);
+        workspace.run("policy fleet --soak 0");
         let [port, backends @ ..] = free_ports::<4>();
 
         let mut servers = Vec::new();
@@ -321,7 +322,6 @@ mod slow {
         let shop = Shop::adopt(&fleet).await;
         shop.define(&["site"], |table| table.replace("\nhealth", "\n#"), 0);
         shop.push("site", "one", 0);
-        shop.workspace.run("policy fleet --soak 0");
 
         let report = shop.define(&["site"], |table| table.replace("\"health\"", "\"helth\""), 1);
         assert!(report.contains("unknown step helth"), "{report}");
@@ -342,7 +342,6 @@ mod slow {
         let failed = shop.assert_one_machine_restarted();
 
         // The new mode needs the slot of the failed machine.
-        shop.workspace.run("policy fleet --soak 0");
         shop.define(&["site"], |table| table + "mode = '0600'", 0);
         assert_eq!(shop.take_reloads()[0], failed);
         shop.assert_fewest_serving(2);

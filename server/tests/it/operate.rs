@@ -407,8 +407,7 @@ mod slow {
     #[tokio::test]
     async fn mistakes_are_refused_before_anything_changes() {
         let fleet = Fleet::open(0, &[]);
-        // Without a check, a service has no default policy.
-        let site = Site::define(&fleet, &["reload"], "").await;
+        let site = Site::define(&fleet, &["reload"], "policy = false").await;
         let workspace = &site.workspace;
         site.issue();
         workspace.run("push cert --wait 1m");

@@ -29,6 +29,7 @@ impl Site {
     async fn start(fleet: &Fleet, count: usize) -> Self {
         let workspace = Workspace::new(fleet);
         let hooks = Hooks::install(&workspace);
+        workspace.run("policy fleet --soak 200ms");
         let mut machines = Vec::new();
         for name in (1..=count).map(|number| format!("web-{number}")) {
             let machine = fleet.new_machine(&name).labels(&format!("host={name}")).variables([timers_divided_by(2)]);
@@ -312,7 +313,7 @@ mod slow {
     async fn change_waits_while_the_name_in_its_after_is_in_a_rollout_or_has_failed() {
         let fleet = Fleet::cluster(0, &[]);
         let site = Site::start(&fleet, 2).await;
-        let tables = [("code", "live", "after = 'alice/env'"), ENV];
+        let tables = [("code", "live", "after = 'alice/env'\npolicy = false"), ENV];
         site.define(&tables, 0);
         site.push("env", "red", " --wait 1m", 0);
         site.push("code", "one", " --wait 1m", 0);

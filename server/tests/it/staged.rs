@@ -35,6 +35,8 @@ pub(crate) struct Web {
     shared: &'static [&'static str],
     /// Whether further machines have `drain` and `undrain`.
     drains: bool,
+    /// Whether further machines have `policy = false`.
+    is_unstaged: bool,
     /// The environment of further machines.
     variables: Variables,
 }
@@ -50,7 +52,8 @@ fn describe(Run { machine, step, page, .. }: &Run) -> String {
 }
 
 impl Web {
-    /// Publishes the page `good` to `count` machines, and then sets a policy with the flags `policy`, if any.
+    /// Publishes the page `good` to `count` machines, and then sets a policy with the flags `policy`. Without any, the
+    /// artifact has no policy.
     pub(crate) async fn start(fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
         Self::start_sharing(fleet, count, timeout, policy, &[]).await
     }
@@ -67,6 +70,7 @@ impl Web {
     }
 
     async fn populate(mut self, fleet: &Fleet, count: usize, timeout: &str, policy: &str) -> Self {
+        self.is_unstaged = policy.is_empty();
         for _ in 0..count {
             self.add_machine(fleet, timeout).await;
         }
@@ -85,7 +89,16 @@ impl Web {
         let hooks = Hooks::install(&workspace);
         workspace.write("site/page", "good");
         let file = workspace.json(&format!("push site{push_flags}"));
-        Self { machines: Vec::new(), workspace, hooks, file, shared: &[], drains: false, variables: Vec::new() }
+        Self {
+            machines: Vec::new(),
+            workspace,
+            hooks,
+            file,
+            shared: &[],
+            drains: false,
+            is_unstaged: false,
+            variables: Vec::new(),
+        }
     }
 
     async fn add_machine(&mut self, fleet: &Fleet, timeout: &str) {
@@ -96,12 +109,13 @@ impl Web {
 
     fn deployment(&self, name: &str, timeout: &str) -> Deployment {
         let drain_steps: &[&str] = if self.drains { &["drain", "undrain"] } else { &[] };
-        Deployment::new("alice/site", self.workspace.path(name).join("live"))
+        let deployment = Deployment::new("alice/site", self.workspace.path(name).join("live"))
             .hooks(&self.hooks, name, &["reload", "health"])
             .hooks(&self.hooks, name, drain_steps)
             .with("timeout", timeout)
             .with("canary", name == "web-1")
-            .with("shared", self.shared)
+            .with("shared", self.shared);
+        if self.is_unstaged { deployment.with("policy", false) } else { deployment }
     }
 
     #[track_caller]

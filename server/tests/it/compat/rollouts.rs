@@ -4,7 +4,9 @@
 use std::fs;
 
 use grapevine_testbed::process::Process;
+use grapevine_testbed::wait::eventually;
 use reqwest::Method;
+use serde_json::json;
 
 use super::data_dirs::{recover, with_restored_server};
 use super::installation::{Installation, Server};
@@ -18,6 +20,13 @@ async fn open(installation: &mut Installation) -> (Server, Process) {
     let before = installation.live_releases(LINKS);
     // The peer starts at once, because the server aborts a rollout if a machine on the candidate stays silent.
     let (server, peer) = installation.serve_and_deploy().await;
+
+    // The upgraded peer gives its `reload` the default policy.
+    let route = format!("{}/release", installation.file_route("password"));
+    eventually("the peer has reported", async || !server.json("alice", &route).await["policy"].is_null()).await;
+    let policy = json!({ "stages": ["1", "100%"], "max_parallel": 1, "max_failures": 0, "soak_ms": 0 });
+    installation.expected["responses"][format!("alice {route}")]["policy"] = policy;
+
     installation.assert_served_whole(&server).await;
     assert_eq!(server.get("scoped", &installation.file_route("site")).await.status(), 200);
     assert!(server.get("scoped", &installation.file_route("password")).await.status().is_client_error());
@@ -58,7 +67,7 @@ mod slow {
 
         // The name keeps its readers, which exclude the server's local peer.
         let push = server.request("alice", Method::PUT, "/names/db/password").body("battery staple\n");
-        assert_eq!(push.send().await.unwrap().status(), 200);
+        assert_eq!(push.send().await.unwrap().status(), 202);
         installation.run("status alice/db/password --wait 1m");
         assert_eq!(installation.read("srv/password"), "battery staple\n");
         let blob = format!("contents/{}", blake3::hash(b"battery staple\n"));

@@ -9,7 +9,7 @@ use shared::wire::directory::{self, Entry, Kind};
 use shared::wire::fleet::RolloutState::Failed;
 use shared::wire::rest::FileOut;
 
-use crate::deployments::Site;
+use crate::deployments::{Site, UNSTAGED};
 use crate::support::disk::small_disk;
 
 #[test]
@@ -33,7 +33,7 @@ mod slow {
 
     #[tokio::test]
     async fn unsafe_archive_leaves_the_live_tree_untouched() {
-        let site = Site::start("", &[]).await;
+        let site = Site::start(UNSTAGED, &[]).await;
         site.push("good", 0);
         site.take_hook_runs();
         let outside = site.workspace.path("outside");

@@ -126,7 +126,7 @@ mod slow {
 
     #[tokio::test]
     async fn interrupted_check_and_reload_are_repeated() {
-        let mut site = Site::start("", &[]).await;
+        let mut site = Site::start(UNSTAGED, &[]).await;
         site.push("a", 0);
         kill_during(&mut site, "check", "b").await;
         assert_eq!(site.live_page(), "a");
@@ -150,7 +150,7 @@ mod slow {
         const WINDOW: Duration = Duration::from_millis(80);
         // `make soak` sets a larger number.
         let kills: u32 = std::env::var("GRAPEVINE_KILLS").map_or(6, |kills| kills.parse().unwrap());
-        let (mut site, mut rng) = (Site::start("", &[]).await, Rng::from_seed(7));
+        let (mut site, mut rng) = (Site::start(UNSTAGED, &[]).await, Rng::from_seed(7));
         let write = |site: &Site, round: u32| {
             let names = (1..FILES).map(|number| format!("site/{}/{number}", number % 10));
             names.chain(["site/page".to_owned()]).for_each(|name| site.workspace.write(&name, round.to_string()));

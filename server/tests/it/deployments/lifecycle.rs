@@ -11,7 +11,7 @@ use grapevine_testbed::wait::{TIMEOUT, eventually};
 use shared::wire::fleet::MachineState;
 use shared::wire::fleet::RolloutState::{Done, Failed, Offline, Skipped};
 
-use crate::deployments::Site;
+use crate::deployments::{Site, UNSTAGED};
 use crate::support::disk::assert_reused;
 
 #[tokio::test]
@@ -91,7 +91,7 @@ mod slow {
 
     #[tokio::test]
     async fn failed_check_keeps_the_live_release_and_failed_reload_restores_it() {
-        let site = Site::start("", &[]).await;
+        let site = Site::start(UNSTAGED, &[]).await;
         site.push("good", 0);
         site.take_hook_runs();
 

@@ -12,7 +12,7 @@ use grapevine_testbed::wait::{eventually, eventually_eq};
 use reqwest::StatusCode;
 use shared::wire::fleet::MachineState;
 
-use crate::deployments::Site;
+use crate::deployments::{Site, UNSTAGED};
 
 /// Starts a peer that deploys `name` at `MACHINE/live`, and rejects a `page` that is not good.
 async fn checking_peer(fleet: &Fleet, workspace: &Workspace, machine: &str, name: &str) -> Node {
@@ -79,7 +79,7 @@ mod slow {
     #[tokio::test]
     async fn same_push_retries_a_failed_reload_but_a_restart_does_not() {
         let [ops] = free_ports().map(|port| format!("127.0.0.1:{port}"));
-        let mut site = Site::start("", &["--ops-listen", &ops]).await;
+        let mut site = Site::start(UNSTAGED, &["--ops-listen", &ops]).await;
         site.push("a", 0);
         site.workspace.write("reject-b", "");
         site.push("b", 1);

@@ -13,7 +13,7 @@ use grapevine_testbed::wait::eventually;
 use shared::wire::fleet::MachineState;
 
 use crate::content::random_bytes;
-use crate::deployments::Site;
+use crate::deployments::{Site, UNSTAGED};
 use crate::support::disk::{DiskFiller, Mount, leave_free, small_disk};
 
 #[tokio::test]
@@ -172,7 +172,7 @@ mod slow {
 
     #[tokio::test]
     async fn reload_of_the_restored_release_is_retried_until_the_service_is_back() {
-        let site = Site::start("", &[]).await;
+        let site = Site::start(UNSTAGED, &[]).await;
         site.push("good", 0);
         site.take_hook_runs();
         site.workspace.write("refuse-reload", "the database is down");

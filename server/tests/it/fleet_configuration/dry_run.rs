@@ -126,6 +126,7 @@ mod slow {
         operator.push_configuration(0);
         operator.push("shop", "one", " --wait 1m", 0);
         operator.push("env", "one", " --detach", 0);
+        operator.workspace.run("policy fleet --soak 200ms");
         operator.take_reloads();
 
         let group = format!("group = {}\npath", rustix::process::getegid().as_raw());

@@ -3,7 +3,9 @@
 use std::fs;
 
 use grapevine_testbed::client::Outcome;
+use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::{Fleet, cluster_command};
+use grapevine_testbed::hooks::RUNNING_PEER;
 use grapevine_testbed::process::{timers_divided_by, write_script};
 use grapevine_testbed::wait::eventually;
 
@@ -163,8 +165,9 @@ mod slow {
         let mut fleet = Fleet::cluster(0, &[]);
         let operator = Operator::new(&fleet);
         let mut first = Operator::machine(&fleet, "web-1", &[]).await;
-        operator.define("shop", &WEB, "health", "after = 'alice/key'");
-        operator.define("key", &WEB, "health", "");
+        // Under a policy, restoring the symlink of a running service would wait for a server.
+        operator.define("shop", &WEB, "health", "after = 'alice/key'\npolicy = false");
+        operator.define("key", &WEB, "health", "policy = false");
         operator.push_configuration(0);
         operator.push("key", "public", " --wait 1m", 0);
         operator.push("shop", "one", " --wait 1m", 0);
@@ -193,7 +196,11 @@ mod slow {
         operator.push("shop", "one", " --wait 1m", 0);
         operator.push("key", "bad", " --readers host=web-1 --detach", 0);
         operator.define("shop", &["web-1"], "health", "after = 'alice/key'");
-        operator.define("key", &["web-1"], "health", "");
+        // With the `reload` of `shop`, its failure would be one of the configuration.
+        let key = Deployment::new("alice/key", operator.workspace.path("web-1/key"))
+            .with("timeout", SHORT_TIMEOUT)
+            .with("health", operator.hooks.command("health", RUNNING_PEER));
+        operator.workspace.write("fleet/key.toml", key.table());
         operator.push_configuration(0);
         // At a first start, being linked is enough.
         operator.workspace.run("status shop --wait 1m");

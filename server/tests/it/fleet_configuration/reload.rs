@@ -66,21 +66,23 @@ mod slow {
         let operator = Operator::new(&fleet);
         let web = operator.local_machine(&fleet, "", &[]).await;
         operator.push("shop", "one", " --wait 1m", 0);
-        let shop = operator.table("web-1", "shop", "health");
+        // Only a version is tried again under another definition. An aborted candidate is not.
+        let table = |health| format!("{}policy = false\n", operator.table("web-1", "shop", health));
+        let shop = table("health");
         operator.reload(&web, &shop);
         operator.wait_for_page("web-1/shop", "one").await;
         eventually("it is listed", async || operator.deployments("web-1") == ["alice/shop (local configuration)"])
             .await;
 
         operator.reload(&web, &format!("{shop}relaod = 1"));
-        operator.wait_for_output("machines", "peer.toml at line 7").await;
+        operator.wait_for_output("machines", "peer.toml at line 8").await;
         assert!(operator.workspace.run("machines").contains("deployment_config_invalid"));
         operator.push("shop", "bad", " --wait 1m", 1);
         operator.take_reloads();
 
         // A rejection belongs to the content and the definition together, so each change tries the version once.
         let retry = ["web-1 shop bad", "web-1 shop one"];
-        operator.reload(&web, &operator.table("web-1", "shop", "other"));
+        operator.reload(&web, &table("other"));
         operator.wait_for_output("machines", "alice/shop is unhealthy: unknown step other").await;
         assert!(!operator.workspace.run("machines").contains("deployment_config_invalid"));
         operator.wait_for_output("status shop", "the service may be down").await;

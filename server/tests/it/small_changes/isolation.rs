@@ -79,7 +79,7 @@ impl Run {
         let fleet = Fleet::cluster(0, &["--keep-versions", "1000"]);
         let workspace = Workspace::new(&fleet);
         let deployment = Deployment::new("alice/site", disk.join("live")).with("hard-links", has_hard_links);
-        let deployment = deployment.shell("check", "sh ./check").shell("reload", "sh ./reload");
+        let deployment = deployment.shell("check", "sh ./check").shell("reload", "sh ./reload").with("policy", false);
         let peer = fleet.new_machine("web").inside(&disk).deploy(&deployment).flags(&["--keep-free=0"]).start().await;
         workspace.write(&format!("site/{LARGE}"), random_bytes(0, LARGE_BYTES));
         for number in 0..SMALL_FILES {

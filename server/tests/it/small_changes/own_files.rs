@@ -50,7 +50,8 @@ mod slow {
             |step| format!("test ! -e bad-{step} || {{ echo x >large/a; echo x >d0/f0; chmod -R g+w .; false; }}");
         let deployment =
             site_deployment(&workspace).shell("check", &vandal("check")).shell("reload", &vandal("reload"));
-        let peer = fleet.new_machine("web").deploy(&deployment).start().await;
+        // The peer serves only the blob of a version, which a failed candidate never becomes.
+        let peer = fleet.new_machine("web").deploy(&deployment.with("policy", false)).start().await;
         write_site(&workspace, LARGE);
         workspace.run("push site --wait 1m");
         let changed = || files_in(&workspace.path("live/")).into_values().map(|(path, _)| path.metadata().unwrap());

@@ -3,6 +3,7 @@
 use std::fs;
 
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
+use grapevine_testbed::client::Outcome;
 use grapevine_testbed::deployment::{Deployment, SHORT_TIMEOUT};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::process::timers_divided_by;
@@ -17,6 +18,9 @@ mod slow {
     async fn without_a_policy_health_must_pass_once_and_is_then_only_reported() {
         let fleet = Fleet::cluster(0, &[]);
         let web = Web::start_with_short_timers(&fleet, 1, SHORT_TIMEOUT, "").await;
+        let policy = Outcome::from(web.workspace.command("policy site").output().unwrap());
+        assert_eq!(policy.stdout, "site: no policy; a push reaches all machines at once\n");
+
         let failed = web.push("bad", " --wait 1m", 1);
         assert!(failed.stdout.contains("web-1  failed  health: connection refused (still on v1)"), "{failed:?}");
         assert!(failed.stderr.contains("new machines will get it"), "{failed:?}");

@@ -60,7 +60,8 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn aborted_candidate_is_retried_only_under_a_policy() {
         let fleet = Fleet::cluster(0, &[]);
-        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "--soak 0").await;
+        let web = Web::start(&fleet, 2, SHORT_TIMEOUT, "").await;
+        web.workspace.run("policy site --soak 0");
         let retry = async || {
             fleet.request(Method::POST, &format!("/files/{}/retry", web.file.id)).send().await.unwrap().status()
         };

@@ -115,7 +115,8 @@ mod slow {
         let fleet = Fleet::cluster(0, &[]);
         let app = App::new(&fleet);
         let start = |name, label, flags: &[&str]| Node::peer(fleet.enrol(&["--label", label]), name, flags);
-        let reader = start("db", "role=db", &[&app.deployment("db").flag()]);
+        // Under a policy, one push cannot change both the content and the readers.
+        let reader = start("db", "role=db", &[&app.deployment("db").with("policy", false).flag()]);
         let full = start("full", "role=db", &["--disk-quota", "1MiB"]);
         let stranger = start("web", "role=web", &[]);
         for name in ["db", "full", "web"] {
