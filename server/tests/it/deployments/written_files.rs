@@ -39,13 +39,16 @@ async fn added_and_edited_files_are_set_aside_and_named_but_not_those_of_check_o
         workspace.write(&format!("live/{file}"), "the only copy");
     }
     let second = push(&workspace, &live, "b");
+    let named = "the service has written settings, uploads/invoice, var/db in an earlier release";
+    eventually("status names the files at once", async || status(&workspace).contains(named)).await;
     push(&workspace, &live, "c");
     push(&workspace, &live, "d");
 
     eventually("both releases are deleted", async || !second.with_extension("").exists()).await;
-    let named = "the service has written settings, uploads/invoice, var/db in an earlier release";
-    eventually("status names the files", async || status(&workspace).contains(named)).await;
-    assert!(status(&workspace).contains("`shared`"));
+    let [from, to] = [first.join("added"), first.parent().unwrap().with_file_name(".live.shared")];
+    let remedy = format!("list such paths in `shared` and move the files from {} to {}", from.display(), to.display());
+    eventually("status says where they are now", async || status(&workspace).contains(&remedy)).await;
+    assert!(status(&workspace).contains(named));
     for file in ["uploads/invoice", "var/db", "settings"] {
         assert_eq!(fs::read_to_string(first.join("added").join(file)).unwrap(), "the only copy");
     }
@@ -53,7 +56,7 @@ async fn added_and_edited_files_are_set_aside_and_named_but_not_those_of_check_o
 
     fs::remove_dir_all(first).unwrap();
     push(&workspace, &live, "e");
-    assert!(!status(&workspace).contains("has written"));
+    eventually("the warning ends", async || !status(&workspace).contains("has written")).await;
 }
 
 mod slow {

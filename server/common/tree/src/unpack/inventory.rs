@@ -160,7 +160,7 @@ impl Lookup {
 }
 
 /// Visits the regular files of `tree`, by their relative paths. Enters only the directories that are included.
-fn visit_files(tree: &Path, is_included: impl Fn(&Path) -> bool, mut visit: impl FnMut(&Path, &Stat)) {
+pub fn visit_files(tree: &Path, is_included: impl Fn(&Path) -> bool, mut visit: impl FnMut(&Path, &Stat)) {
     let mut pending = vec![PathBuf::new()];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(tree.join(&dir)).into_iter().flatten().flatten() {

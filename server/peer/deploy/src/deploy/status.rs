@@ -87,7 +87,7 @@ pub(super) enum Warning {
     DisabledUnit,
     NoCheck,
     MisplacedFile,
-    SetAside,
+    Written,
 }
 
 impl Slot {
@@ -198,7 +198,7 @@ impl Statuses {
         let text = text.map(|text| truncated(&printable(&text), MAX_DEFINITION_BYTES).to_owned());
         let applies = |it: &Deployment| {
             it.is_same(own)
-                || (!matches!(subject, Warning::OldProcess | Warning::SetAside) && it.service.is_same(&own.service))
+                || (!matches!(subject, Warning::OldProcess | Warning::Written) && it.service.is_same(&own.service))
         };
 
         let mut has_changed = false;

@@ -60,8 +60,10 @@ struct Worker {
     ready_check: OnceLock<Result<UrlCheck, String>>,
     /// Opened on first use, and then kept for its lock.
     releases: Mutex<Option<Arc<Releases>>>,
-    /// The latest warning about files that were set aside.
-    set_aside: Mutex<Option<String>>,
+    /// The latest warning about files that the service has written in earlier releases.
+    written: Mutex<Option<String>>,
+    /// The latest replaced release in which it has been seen to have written none.
+    unwritten: Mutex<Option<PathBuf>>,
 }
 
 /// Runs the deployments of one group. Each has the index of its slot, and its last report in an earlier sequence.
@@ -84,7 +86,8 @@ pub(super) async fn run(deployer: Arc<Deployer>, slots: Vec<(usize, Deployment, 
             health_check: OnceLock::new(),
             ready_check: OnceLock::new(),
             releases: Mutex::default(),
-            set_aside: Mutex::default(),
+            written: Mutex::default(),
+            unwritten: Mutex::default(),
         };
         Member::new(worker, deployment, former)
     };
@@ -151,10 +154,20 @@ impl Worker {
         Ok(())
     }
 
-    fn report_set_aside(&self, warning: Option<String>) {
-        if std::mem::replace(&mut *self.set_aside.lock(), warning.clone()) != warning {
-            self.deployer.report_warning(&self.deployment, Warning::SetAside, warning);
+    /// Warns of the files that the service has left behind in earlier releases.
+    async fn review_written(&self) -> Result<(), String> {
+        let unwritten = self.unwritten.lock().clone();
+        let describe = move |releases: &Releases, _: &Artifact| {
+            let replaced = releases.load()?.releases.previous.map(|release| releases.dir(&release));
+            Ok((releases.describe_written(replaced.as_deref().filter(|_| replaced != unwritten)), replaced))
+        };
+
+        let (warning, replaced) = self.on_disk(describe).await?;
+        *self.unwritten.lock() = replaced.filter(|_| warning.is_none());
+        if std::mem::replace(&mut *self.written.lock(), warning.clone()) != warning {
+            self.deployer.report_warning(&self.deployment, Warning::Written, warning);
         }
+        Ok(())
     }
 
     /// Performs a task that may change the conditions of the deployment.
@@ -289,7 +302,7 @@ impl Host for Worker {
             linked_release(&artifact.path)?;
             let _held = known.filter(|releases| releases.is_current());
             let releases = room.open(&artifact.path)?;
-            Ok((releases.load()?, releases.link_problem(&artifact), releases.describe_set_aside(), releases))
+            Ok((releases.load()?, releases.link_problem(&artifact), releases))
         };
         let opened = self.deployer.blocking(open).await;
         if let Ok((state, ..)) = &opened {
@@ -297,10 +310,9 @@ impl Host for Worker {
         }
         self.deployer.report_duplicates(self.index, self.deployment.name());
 
-        let (state, problem, set_aside, releases) = opened?;
+        let (state, problem, releases) = opened?;
         *self.releases.lock() = Some(releases);
         self.deployer.report_problem(self.index, ConditionCode::Linked, problem);
-        self.report_set_aside(set_aside);
         Ok(state)
     }
 
@@ -397,7 +409,7 @@ impl Host for Worker {
             }
             Task::Prune(None) => {
                 self.tidy().await?;
-                self.report_set_aside(self.on_disk(|releases, _| Ok(releases.describe_set_aside())).await?);
+                self.review_written().await?;
             }
             // It would cost a search for damage that no command can have done.
             Task::Expose(_) if self.deployment.artifact.check.is_none() => {}

@@ -2,6 +2,7 @@
 //!
 //! They end up in `RELEASE.displaced`, which outlives the release. Only `room` deletes that, when the disk is full.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -12,18 +13,19 @@ use std::time::SystemTime;
 use grapevine_base::paths::free_name;
 use grapevine_tree::remove::{remove_tree, remove_tree_except};
 use grapevine_tree::unpack::additions::set_aside;
-use grapevine_tree::unpack::inventory::Inventory;
+use grapevine_tree::unpack::inventory::{Inventory, visit_files};
+use rustix::fs::Stat;
 use shared::content::tree_index::Listing;
 use shared::format::printable;
 use tracing::{info, warn};
 
-use crate::deploy::releases::{Releases, checked_path, displaced_path, inventory_path, is_release_name, placed_root};
+use crate::deploy::releases::{
+    Releases, checked_path, displaced_path, inventory_path, is_release_name, placed_root, shared_path,
+};
 use crate::deploy::service::Artifact;
 
 /// Number of files that a log line or a warning names.
 const MAX_NAMED: usize = 3;
-/// Number of entries of one directory among which it chooses those.
-const MAX_LISTED: usize = 1000;
 /// In `RELEASE.displaced`.
 const ADDED: &str = "added";
 
@@ -48,14 +50,23 @@ impl Releases {
         paths.filter_map(|path| Some((path.symlink_metadata().ok()?.modified().ok()?, path))).collect()
     }
 
-    /// Names the newest of those files. The text is the same on all machines that have the same ones.
-    pub(super) fn describe_set_aside(&self) -> Option<String> {
-        let newest = self.set_aside().into_iter().flat_map(|(_, dir)| list(&dir)).filter(is_addition);
-        let files = name_files(&newest.max_by_key(|entry| entry.metadata().ok().map(|found| found.ctime()))?.path())?;
+    /// Names the files that the service has written in the `replaced` release, or else the newest that were set aside. The text
+    /// is the same on all machines that have the same ones.
+    pub(super) fn describe_written(&self, replaced: Option<&Path>) -> Option<String> {
+        let in_release = |release: &Path| Some((name_files(release, self.is_written(release))?, release.to_owned()));
+        let set_aside = || {
+            let mut all: Vec<_> =
+                self.set_aside().into_iter().flat_map(|(_, dir)| list(&dir)).filter(is_addition).collect();
+            all.sort_by_cached_key(|entry| entry.metadata().ok().map(|found| found.ctime()));
+            all.iter().rev().find_map(|entry| Some((name_files(&entry.path(), |_, _| true)?, entry.path())))
+        };
+
+        let (files, dir) = replaced.filter(|it| inventory_path(it).exists()).and_then(in_release).or_else(set_aside)?;
         Some(format!(
             "the service has written {files} in an earlier release, and does not see that in later ones; list such paths in \
-             `shared`, and then move or delete {}",
-            self.path().join("*.displaced").display()
+             `shared` and move the files from {} to {}, or delete them",
+            dir.display(),
+            shared_path(self.link()).display()
         ))
     }
 
@@ -79,19 +90,24 @@ impl Releases {
 
     /// Deletes all that the service has not written from `tree`, which has files of `release`. Returns whether any remain.
     fn keep_written(&self, tree: &Path, release: &Path) -> io::Result<bool> {
+        remove_tree_except(tree, self.is_written(release))
+    }
+
+    /// Returns the test of whether the service has written a file of `release`, given its relative path.
+    fn is_written(&self, release: &Path) -> impl Fn(&Path, &Stat) -> bool + use<> {
         // With an inventory that a power failure has left empty, every file stays.
         let read = |path: PathBuf| Inventory::from_bytes(&fs::read(path).unwrap_or_default());
         let known = read(checked_path(release)).chain(read(inventory_path(release))).into_lookup();
         let placed = placed_inodes(&placed_root(self.link()));
 
-        remove_tree_except(tree, |path, stat| {
+        move |path, stat| {
             // A blob's link does not preserve an edit.
             let is_last = || {
                 let blobs = placed.iter().filter(|inode| **inode == stat.st_ino).count();
                 usize::try_from(stat.st_nlink).unwrap_or(usize::MAX) <= 1 + blobs
             };
             !is_bytecode(path) && known.is_local(path, stat, is_last)
-        })
+        }
     }
 
     /// Leaves only the published and the shared entries in a retained release. Returns whether that has succeeded.
@@ -125,7 +141,7 @@ fn log(added: &Path) {
     warn!(
         "[Deploy] set aside what the service had written in a release, in {}: {}; list such paths in `shared`",
         added.display(),
-        name_files(added).unwrap_or_default()
+        name_files(added, |_, _| true).unwrap_or_default()
     );
 }
 
@@ -143,23 +159,22 @@ fn is_bytecode(path: &Path) -> bool {
     path.iter().any(|part| part == "__pycache__") || path.extension() == Some(OsStr::new("pyc"))
 }
 
-/// Lists the first files in `tree`, by their paths in the release.
-fn name_files(tree: &Path) -> Option<String> {
-    let mut files = Vec::new();
-    let mut unvisited = vec![tree.to_owned()];
-    while files.len() <= MAX_NAMED
-        && let Some(path) = unvisited.pop()
-    {
-        if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            let first = unvisited.len();
-            unvisited.extend(list(&path).take(MAX_LISTED).map(|entry| entry.path()));
-            unvisited.split_at_mut(first).1.sort_by(|a, b| b.cmp(a));
-        } else {
-            files.push(printable(&path.strip_prefix(tree).ok()?.to_string_lossy()));
+/// Lists the first files in `tree` that are chosen, by their paths in the release.
+fn name_files(tree: &Path, is_chosen: impl Fn(&Path, &Stat) -> bool) -> Option<String> {
+    let mut first = BTreeSet::new();
+    let mut count = 0;
+    let note = |path: &Path, stat: &Stat| {
+        if is_chosen(path, stat) {
+            count += 1;
+            first.insert(path.to_owned());
         }
-    }
+        if first.len() > MAX_NAMED {
+            first.pop_last();
+        }
+    };
+    visit_files(tree, |_| true, note);
 
-    let more = if files.len() > MAX_NAMED { ", …" } else { "" };
-    files.truncate(MAX_NAMED);
-    (!files.is_empty()).then(|| format!("{}{more}", files.join(", ")))
+    let names: Vec<_> = first.iter().map(|path| printable(&path.to_string_lossy())).collect();
+    let more = if count > MAX_NAMED { ", …" } else { "" };
+    (count > 0).then(|| format!("{}{more}", names.join(", ")))
 }
