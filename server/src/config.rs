@@ -428,15 +428,12 @@ impl Layers<'_> {
         arg.required(false).default_values(values).hide_default_value(secret)
     }
 
-    /// Returns the variable, or the file and line, that supplied a `value` which was rejected for `reason`.
-    fn source_of(&self, flag: &str, value: &str, reason: &str) -> Option<String> {
+    /// Returns the variable or the key that supplied a `value`.
+    fn source_of(&self, flag: &str, value: &str) -> Option<&Source> {
         let presets = self.presets.iter().filter(|preset| preset.flag == flag);
         let candidates = presets.filter(|preset| preset.value.to_string_lossy().contains(value));
         // Of equal candidates, this is the last, which has precedence.
-        Some(match &candidates.max_by_key(|preset| preset.value == value)?.source {
-            Source::Variable(name) => name.clone(),
-            Source::File { path, key } => self.lines.place(path, self.lines.blamed(key, reason)),
-        })
+        Some(&candidates.max_by_key(|preset| preset.value == value)?.source)
     }
 
     /// Formats a clap error as one line without usage hints or secrets. Names the variable or file that supplied the
@@ -452,9 +449,21 @@ impl Layers<'_> {
         let flag = arg.split_whitespace().next().unwrap_or_default().trim_start_matches("--");
         let flag = flag.trim_matches(['<', '>', '[', ']']).to_lowercase();
         let reason = error.source().map_or_default(ToString::to_string);
-        let source = self.source_of(&flag, &value, &reason).map(|source| format!(" (from {source})"));
+        let is_table = ["service", "deploy"].contains(&flag.as_str());
+        let source = match self.source_of(&flag, &value) {
+            Some(Source::Variable(name)) => format!(" (from {name})"),
+            Some(Source::File { path, key }) => {
+                let place = self.lines.place(path, self.lines.blamed(key, &reason));
+                if is_table {
+                    return format!("{place}: {}", redact(&reason));
+                }
+                format!(" (from {place})")
+            }
+            None => String::new(),
+        };
+
         // A deployment's text shows which of several is invalid, so it stays unless it has headers.
-        let hides_value = if ["service", "deploy"].contains(&flag.as_str()) {
+        let hides_value = if is_table {
             value.to_lowercase().contains("header")
         } else {
             is_secret(command, &flag) && !value.is_empty()
@@ -475,7 +484,7 @@ impl Layers<'_> {
             message.split("\n\n").filter(|paragraph| !hints.iter().any(|hint| paragraph.starts_with(hint)));
         let lines = paragraphs.map(|paragraph| paragraph.lines().map(str::trim).collect::<Vec<_>>().join(" "));
         let line = lines.map(|line| line.trim().to_owned()).collect::<Vec<_>>().join("; ");
-        format!("{line}{}", source.unwrap_or_default())
+        format!("{line}{source}")
     }
 
     /// Returns a log message for each ignored Kubernetes variable and unexpanded path of the selected command.

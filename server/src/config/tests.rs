@@ -175,6 +175,7 @@ fn errors_name_the_line() {
         config.write_all(text.as_bytes()).unwrap();
         let message = check_tables(config.path(), |_| None).map(drop).unwrap_err().to_string();
         assert!(message.contains(&format!("{} at line {line}", config.path().display())), "{text}: {message}");
+        assert!(!message.contains("--deploy"), "{message}");
     }
 }
 

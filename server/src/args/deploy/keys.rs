@@ -29,6 +29,9 @@ impl Keys {
         }
         let spelling = self.peek(key).map(|(spelling, _)| spelling.clone());
         let value = spelling.and_then(|spelling| self.rest.remove(&spelling));
+        if self.peek(key).is_some() {
+            return Err(format!("{key}: the table has this key twice, in different spellings"));
+        }
         value.map(|value| parse(&value).map_err(|reason| format!("{key}: {reason}"))).transpose()
     }
 

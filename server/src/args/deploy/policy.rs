@@ -8,7 +8,7 @@ use toml::Value;
 use super::keys::Keys;
 use super::values::{boolean, items, text_of};
 
-const EXPECTED: &str = r#"expected false, or a table such as { max-parallel = 2, soak = "30s" }"#;
+const EXPECTED: &str = r#"expected true, false, or a table such as { max-parallel = 2, soak = "30s" }"#;
 
 /// Changes `default` by the keys that `grapevine policy` has as flags.
 pub(super) fn parse(value: &Value, default: Policy) -> Result<Option<Policy>, String> {

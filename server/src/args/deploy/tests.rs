@@ -119,6 +119,7 @@ fn table_in_the_manual_has_every_key() {
 fn errors_of_the_short_form_name_the_key_and_the_remedy() {
     for (keys, expected) in [
         (r#"relaod = ["true"]"#, r#"unknown key "relaod""#),
+        (r#"reload = ["true"], Reload = ["false"]"#, "reload: the table has this key twice"),
         (r#"reload = "systemctl reload nginx""#, "reload: write the command as a list"),
         (r#"drain = ["true"]"#, "a service needs both drain and undrain"),
         (r#"health = "ftp://host/""#, "health: expected one http:// or https:// URL"),
@@ -180,7 +181,7 @@ fn errors_name_the_key_and_the_remedy() {
         (r#", drain = { port = 80, delay = true }, health = "http://127.0.0.2""#, "", "health: the drain would"),
         (r#", health = { url = "http://a", headers = { A = "b\nc" } }"#, "", "health: headers: a: expected one"),
         (", ready = { verify = false }", "", "ready: the table needs a url"),
-        (", policy = 1", "", "policy: expected false, or a table"),
+        (", policy = 1", "", "policy: expected true, false, or a table"),
         (", policy = { parallel = 1 }", "", r#"policy: unknown key "parallel""#),
     ] {
         let error = service(keys, deployment_keys).unwrap_err();
