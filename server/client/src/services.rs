@@ -22,7 +22,10 @@ pub(crate) fn closest<'a>(name: &str, known: &'a [ServiceStatus]) -> Vec<&'a str
 pub(crate) fn unknown(name: &str, known: &[ServiceStatus]) -> ClientError {
     let names = closest(name, known);
     let advice = if names.is_empty() {
-        format!("{} lists the deployments", Hint::client("machines"))
+        format!(
+            "only a [[peer.service]] table gives a service a name, and {} lists the deployments",
+            Hint::client("machines")
+        )
     } else {
         format!("did you mean {}?", names.join(" or "))
     };

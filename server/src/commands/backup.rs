@@ -70,7 +70,7 @@ pub(super) fn restore(Restore { dir, state, data_dir, skip_damaged }: &Restore) 
             "The files belong to root. If the server runs as another user, change their owner with chown -R."
         )?;
     }
-    writeln!(out, "Make sure that the original server is permanently stopped, then start this one.")?;
+    writeln!(out, "To replace the original server, make sure that it is permanently stopped, then start this one.")?;
     Ok(writeln!(
         out,
         "Repeat any token revocations, and changes to accounts and labels, made since the backup. \

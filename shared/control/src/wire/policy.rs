@@ -172,10 +172,10 @@ impl Policy {
         self.clone().with_limits(number(self.parallel(total)), number(self.failure_limit().of(total)))
     }
 
-    /// Warns if no machine of several is left outside the first stage.
+    /// Warns if no machine of several is left outside the first stage, unless that is plainly intended.
     pub fn warning(&self, total: usize) -> Option<String> {
         let first = self.stages.iter().find(|stage| **stage != Stage::Pause)?;
-        (total > 1 && first.covers(total)? >= total).then(|| {
+        (total > 1 && *first != Stage::Percent(100) && first.covers(total)? >= total).then(|| {
             format!(
                 "the first stage, {first}, covers all {total} machines, so none waits for a later stage; stages are \
                  cumulative numbers of machines unless they end in %"
@@ -306,6 +306,7 @@ mod tests {
     fn first_stage_that_covers_several_machines_is_a_warning() {
         let policy = Policy { stages: vec![Stage::Machines(10), Stage::Pause, Stage::ALL], ..Policy::default() };
         assert_eq!([1, 3, 10, 11].map(|total| policy.warning(total).is_some()), [false, true, true, false]);
+        assert_eq!(Policy { stages: vec![Stage::Percent(100)], ..policy }.warning(3), None);
     }
 
     #[test]
