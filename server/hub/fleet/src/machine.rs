@@ -83,6 +83,8 @@ pub(crate) struct Machine {
     pub(crate) slot_index: SlotIndex,
     /// Why it gets no turn for each name.
     pub(crate) waits: BTreeMap<NameKey, Arc<Wait>>,
+    /// The names of the trials that it has been granted, and may have begun since its latest report.
+    pub(crate) granted_trials: BTreeSet<NameKey>,
     /// The names that have been announced as unhealthy, and have not passed since.
     pub(crate) unhealthy: BTreeSet<NameKey>,
     /// For each name, the last version that was unhealthy here and did not recover. It stays failed after the next change.
@@ -210,6 +212,7 @@ impl Machine {
             slots: None,
             slot_index: SlotIndex::default(),
             waits: BTreeMap::new(),
+            granted_trials: BTreeSet::new(),
             unhealthy: BTreeSet::new(),
             unrecovered: BTreeMap::new(),
             removed: BTreeMap::new(),

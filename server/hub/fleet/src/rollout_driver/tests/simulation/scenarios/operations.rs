@@ -89,6 +89,15 @@ fn discard_stays_open_while_its_last_machine_soaks() {
     assert_eq!(runner.outcomes(), [Superseded, Succeeded]);
 }
 
+/// The discard is of a second rollout, in which the machine has no trial.
+#[test]
+fn discard_waits_for_a_machine_whose_report_of_a_candidate_is_late() {
+    let before = [Deployed, Wait(5000), Push(Settings, Good, Staged), Wait(2000)];
+    let mut runner = run(&[Fleet, Ready, Jitter(365)], &before);
+    runner.then(&[Rerun(Settings, 0), RollBack(Settings, Direct), Settle]);
+    assert_eq!(runner.outcomes().last(), Some(&Succeeded));
+}
+
 #[test]
 fn operation_without_a_machine_fails_and_is_watched_no_longer() {
     let runner = run(&[], &[Deployed, Hold(0), Wait(2000), Restart, Wait(10_000)]);
