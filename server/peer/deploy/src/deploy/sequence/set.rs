@@ -32,7 +32,7 @@ impl<H: Host> Sequence<H> {
                 self[id].state.partners.iter().any(|(name, least)| *name == other.key && base.version < *least)
             };
             other.state.releases.live.is_some()
-                || self.facts().is_moving(partner.id)
+                || self.other_paths(partner.id).any(|former| self[former].has_run() || self[former].is_in_use())
                 || other.base().is_some_and(is_too_old)
         };
         let is_first = |it: &Member<H>| it.unproven().is_some() && it.base().is_none();

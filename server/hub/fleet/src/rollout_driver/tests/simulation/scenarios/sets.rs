@@ -127,3 +127,11 @@ fn trial_takes_along_the_version_that_replaces_the_rest_of_an_earlier_set() {
     assert_eq!(runner.count(0, Drains, 10_000), 1);
     runner.apply(Settle);
 }
+
+/// The service has never passed. Its code would return to the first release, which is still linked at the former path.
+#[test]
+fn failed_trial_does_not_return_to_a_set_whose_other_member_has_moved() {
+    let mut runner = run(&[ByHand], &[Push(Settings, Crashes, Staged), Wait(30_000)]);
+    runner.then(&[PushSet(Good, Good, Now), Move(Code, 2), Push(Settings, NeverStarts, Staged), Settle]);
+    assert_eq!(runner.aborted.len(), 1);
+}
