@@ -58,7 +58,7 @@ expect_live() {
 
 # publish_and_deploy SERVER OTHER: the server runs one binary; its bridge, client and peer run the other.
 publish_and_deploy() {
-    local other=$2 hooks='check 1,reload 1' status=0
+    local other=$2 hooks='check 1,reload 1' status=0 next=4
     configure_deployment first
     start_cluster "$1" "$other" first
     eventually responds /machines 'map(.state) == ["online", "online"]'
@@ -81,16 +81,17 @@ publish_and_deploy() {
     client "$other" push site --wait "$TIMEOUT_SECONDS" --json >output.json || status=$?
     [ "$status" = 1 ] || die "a rejected push exited with status $status instead of 1"
     jq -e '.wait.counts.failed == 1' output.json >/dev/null || die "a rejected push reported no failed machine"
-    hooks+=',check 3'
-    expect_live first version-2 "$hooks"
+    expect_live first version-2 "$hooks,check 3"
 
-    reports '.version == 4' "$other" rollback site --to 1
-    reports '.complete and .version == 4' "$other" status alice/site --wait "$TIMEOUT_SECONDS"
-    expect_live first version-1 "$hooks,check 4,reload 4"
+    # An upgraded peer has the default policy for this table, so the rejected content has become no version.
+    if [ "$other" = "$NEW" ]; then next=3; else hooks+=',check 3'; fi
+    reports ".version == $next" "$other" rollback site --to 1
+    reports ".complete and .version == $next" "$other" status alice/site --wait "$TIMEOUT_SECONDS"
+    expect_live first version-1 "$hooks,check $next,reload $next"
 
     client "$other" pull site pulled --version 2 >>client.log
     diff -r version-2 pulled
-    reports 'map(.version) | sort == [1, 2, 3, 4]' "$other" history site
+    reports "map(.version) | sort == [range(1; $next + 1)]" "$other" history site
     reports 'map(.filename) == ["site"]' "$other" ls
     reports 'map(.state) == ["online", "online"]' "$other" machines
     client "$other" push site/index.html --name spare >>client.log
