@@ -187,7 +187,10 @@ impl<H: Host> Sequence<H> {
     pub(super) async fn accept(&mut self, ids: &[Id]) {
         let mut passed = self.facts().acceptable();
         for (id, release) in ids.iter().filter_map(|id| passed.remove_entry(id)) {
-            self.accept_release(id, release).await;
+            // A name can pass at its new and its former path together. Accepting the new one ends the former.
+            if self[id].current().is_some() {
+                self.accept_release(id, release).await;
+            }
         }
     }
 

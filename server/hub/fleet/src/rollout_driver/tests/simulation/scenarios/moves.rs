@@ -93,3 +93,10 @@ fn name_that_is_added_again_owes_no_restart_from_its_absence() {
     runner.then(&[Restart, Wait(10_000), AddKey]);
     assert_eq!(runner.count(0, Reloads, 20_000), 0);
 }
+
+/// The former path stays for its shared data, so the name is linked at both when the service starts.
+#[test]
+fn name_that_moves_before_the_first_start_needs_no_second_reload() {
+    let runner = run(&[Shares], &[Until(0, Swaps), HoldDead(0, 20_000), Move(Code, 2), Settle]);
+    assert_eq!(runner.machine(0).reloads, 1);
+}
