@@ -20,9 +20,7 @@ use crate::wait::{TIMEOUT, wait_until_stopped};
 
 /// Returns the path of the `grapevine` binary that Cargo built with the running test.
 pub fn binary() -> PathBuf {
-    // Older versions of Cargo set the variable only for the compiler. Test binaries are in the subdirectory `deps`.
-    let beside_tests = || std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("grapevine");
-    std::env::var_os("CARGO_BIN_EXE_grapevine").map_or_else(beside_tests, PathBuf::from)
+    std::env::var_os("CARGO_BIN_EXE_grapevine").expect("Cargo sets it for the tests of `server`").into()
 }
 
 /// The variable with which a process waits only a third of its fixed grace periods.
