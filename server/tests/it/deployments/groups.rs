@@ -89,6 +89,29 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn service_that_is_removed_and_added_again_is_not_undrained() {
+        let fleet = Fleet::cluster(0, &[]);
+        let workspace = Workspace::new(&fleet);
+        workspace.run("policy fleet --soak 200ms");
+        let _machine = fleet.new_machine("web").flags(&["--config-from", "alice/fleet"]).start().await;
+        let define = |text: &str| {
+            workspace.write("fleet/site.toml", text);
+            workspace.run("push fleet");
+        };
+        let site = Deployment::new("alice/site", workspace.path("live")).with("drain", ["true"]);
+        let table = site.with("undrain", command(&workspace, "echo undrain >> steps")).table();
+        define(&table);
+        workspace.write("site/page", "one");
+        workspace.run("push site");
+        let steps = workspace.read("steps");
+
+        define("");
+        define(&table);
+        workspace.run("status site --wait 1m");
+        assert_eq!(workspace.read("steps"), steps);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn one_of_250_sites_with_the_same_reload_changes_while_another_is_failing() {
         let fleet = Fleet::cluster(0, &[]);
         let workspace = Workspace::new(&fleet);

@@ -97,7 +97,7 @@ impl Format {
     }
 }
 
-/// An item of a peer's `changes.json`: the state of one group, under the paths of its artifacts.
+/// An item of a peer's `changes.json`: the state of one group, or of all idle ones, under the paths of their artifacts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecord {
     pub paths: BTreeSet<PathBuf>,

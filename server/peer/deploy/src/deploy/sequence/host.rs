@@ -32,7 +32,7 @@ pub trait GroupHost: Debug + Send + Sync + 'static {
     fn next_claim(&self) -> u64;
     /// Reports the group, once any state has been read, and then each deployment. May repeat the previous reports.
     fn report(&self, group: Option<ServiceReport>, deployments: Vec<Report>);
-    /// Returns the stored states of the groups that have had any of `paths`, or `None` if those may have been lost.
+    /// Returns the stored changes that any of `paths` is in, or `None` if nothing is stored for them.
     fn load(&self, paths: &BTreeSet<PathBuf>) -> impl Future<Output = Option<Vec<GroupRecord>>> + Send;
     /// Replaces what is stored for `paths`.
     fn save(

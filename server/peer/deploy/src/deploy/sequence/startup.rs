@@ -85,7 +85,7 @@ impl<H: Host> Sequence<H> {
         let may_be_drained =
             |it: &Member<H>| it.state.format == Format::Releases && it.is_in_use() && it.service().undrain.is_some();
         let phase = if is_boot && self.members.iter().any(may_be_drained) { Phase::Undraining } else { Phase::Serving };
-        // It has no paths, so the next save differs from it, and creates the file.
+        // It has no paths, so the next save differs from it, and makes the group's paths known.
         self.saved = Some(vec![GroupRecord::default()]);
         vec![GroupRecord { state: GroupState { phase, ..GroupState::default() }, ..GroupRecord::default() }]
     }

@@ -17,7 +17,7 @@ impl<H: Host> Sequence<H> {
 
     /// Writes each state that has changed.
     ///
-    /// A group's state is written before its deployments', and deleted after them. So a crash between the two leaves a change
+    /// A group's state is written before its deployments', and reset after them. So a crash between the two leaves a change
     /// open for longer, and never a new release without its slot.
     pub(super) async fn save(&mut self) -> Result<(), String> {
         if self.state == GroupState::default() {

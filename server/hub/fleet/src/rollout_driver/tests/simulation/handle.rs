@@ -207,7 +207,7 @@ impl GroupHost for GroupHandle {
     }
 
     async fn load(&self, paths: &BTreeSet<PathBuf>) -> Option<Vec<GroupRecord>> {
-        Some(self.0.lock().disk.groups.find(paths))
+        self.0.lock().disk.groups.find(paths)
     }
 
     async fn save(&self, paths: &BTreeSet<PathBuf>, record: Option<GroupRecord>) -> Result<(), String> {
