@@ -10,7 +10,7 @@ use grapevine_base::name_filter::NameFilter;
 use grapevine_base::names::name_key;
 use grapevine_control::wire::ability::Abilities;
 use grapevine_control::wire::condition_code::ConditionCode;
-use grapevine_control::wire::deploy_report::{Content, DeploymentReport, Health};
+use grapevine_control::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
 use grapevine_control::wire::deploy_status::Disk;
 use grapevine_control::wire::machine::{MachineOut, RunningOut};
 use grapevine_control::wire::rollout::Rollout;
@@ -83,8 +83,8 @@ pub(crate) struct Machine {
     pub(crate) slot_index: SlotIndex,
     /// Why it gets no turn for each name.
     pub(crate) waits: BTreeMap<NameKey, Arc<Wait>>,
-    /// The names of the trials that it has been granted, and may have begun since its latest report.
-    pub(crate) granted_trials: BTreeSet<NameKey>,
+    /// The names of the slots that it may have used since its latest report to this server.
+    pub(crate) unreported: BTreeSet<NameKey>,
     /// The names that have been announced as unhealthy, and have not passed since.
     pub(crate) unhealthy: BTreeSet<NameKey>,
     /// For each name, the last version that was unhealthy here and did not recover. It stays failed after the next change.
@@ -212,7 +212,7 @@ impl Machine {
             slots: None,
             slot_index: SlotIndex::default(),
             waits: BTreeMap::new(),
-            granted_trials: BTreeSet::new(),
+            unreported: BTreeSet::new(),
             unhealthy: BTreeSet::new(),
             unrecovered: BTreeMap::new(),
             removed: BTreeMap::new(),
@@ -424,6 +424,14 @@ impl Machine {
         let record = || self.records.get(&key_of(&rollout.candidate.update)?);
         self.part(id, rollout)
             .map_or_else(|| record().is_some_and(|it| it.candidate().is_some()), Part::is_on_candidate)
+    }
+
+    /// Returns whether it may have linked another release of `name` since its latest report.
+    ///
+    /// A machine is granted a trial, drains, and only then reports the candidate. That report can arrive after the discard,
+    /// and at another server first, which then takes back the trial's slot.
+    pub(crate) fn may_have_swapped(&self, name: NameKey) -> bool {
+        self.unreported.contains(&name) || self.records.get(&name).is_some_and(|it| it.activity == Activity::Activating)
     }
 
     /// Returns the latest report about a rollout of the name. A pass ends with the removal of its deployment.

@@ -42,12 +42,12 @@ impl Machine {
     }
 
     fn grant(&mut self, slot: &Slot) {
-        let (number, soak_ms) = match slot.purpose {
-            Purpose::Turn { number, soak_ms } => (number, soak_ms),
-            Purpose::Trial { .. } => return self.granted_trials.extend(&slot.names),
-            Purpose::Unknown => return,
-        };
+        let is_behind = self.slots.as_ref().is_some_and(|report| report.serial < slot.serial);
+        if is_behind || matches!(slot.purpose, Purpose::Trial { .. }) {
+            self.unreported.extend(&slot.names);
+        }
 
+        let Purpose::Turn { number, soak_ms } = slot.purpose else { return };
         if self.slots.is_some()
             && let Some(open) = &mut self.connection
             && open.trials.as_ref().is_some_and(|trials| !trials.told_grants.contains(&number))
@@ -146,7 +146,7 @@ impl Roster {
 
     /// Tells the machines the result of a committed step.
     pub(crate) fn answer(&mut self, ledger: &Ledger, Findings { turns, trials, settled }: Findings) {
-        self.machines.values_mut().for_each(|machine| machine.granted_trials.clear());
+        self.machines.values_mut().for_each(|machine| machine.unreported.clear());
         for slot in ledger.values().flat_map(|stored| &stored.turns.slots) {
             self.machines.entry(slot.machine).and_modify(|machine| machine.grant(slot));
         }

@@ -98,6 +98,15 @@ fn discard_waits_for_a_machine_whose_report_of_a_candidate_is_late() {
     assert_eq!(runner.outcomes().last(), Some(&Succeeded));
 }
 
+/// One server has the report of the first rollout's candidate, and takes back the trial's slot. The other judges the discard.
+#[test]
+fn discard_waits_for_a_machine_that_drains_for_an_earlier_candidate() {
+    let before = [Deployed, Wait(55_000), Push(Settings, Good, Staged), Wait(2000), RollBack(Settings, Now), Wait(400)];
+    let mut runner = run(&[Machines(3), Fleet, FleetPolicy(STRICT), Ready, Jitter(365)], &before);
+    runner.then(&[Rerun(Settings, 0), Wait(400), RollBack(Settings, Direct), Settle]);
+    assert_eq!(runner.outcomes().last(), Some(&Succeeded));
+}
+
 #[test]
 fn operation_without_a_machine_fails_and_is_watched_no_longer() {
     let runner = run(&[], &[Deployed, Hold(0), Wait(2000), Restart, Wait(10_000)]);
