@@ -9,11 +9,11 @@ start_nginx() {
     on "$1" systemctl start nginx
 }
 
-# push_nginx DIRECTIVES
+# push_nginx DIRECTIVES [FLAG]
 push_nginx() {
     as_admin server "mkdir -p nginx
         echo 'server { listen 8080; $1; }' >nginx/site.conf
-        grapevine push nginx --name web/nginx --wait 1m"
+        grapevine push nginx --name web/nginx --wait 1m ${2:-}"
 }
 
 drop_in_allows_a_deployment() {
@@ -45,7 +45,11 @@ nginx_check_rejects_a_broken_release() {
 
     until [ -e "$WORK/reloaded" ]; do http_status web3 8080/ || true; echo; done >"$WORK/nginx-statuses" &
     load=$!
-    exits_with 1 push_nginx 'retrun 500'
+    exits_with 1 push_nginx 'retrun 500' | tee "$WORK/report"
+    grep 'failed: check: .*unknown directive "retrun"' "$WORK/report"
+    grep 'aborted; all 3 machines are on v3' "$WORK/report"
+    # The first failure ends a staged rollout, so only a release without stages is sure to reach both checks.
+    exits_with 1 push_nginx 'retrun 501' --now
     for name in web1 web3; do
         as_admin server "grep '$name.* check: .*unknown directive \"retrun\"' <(grapevine status ci/web/nginx)"
         prints 204 http_status "$name" 8080/
