@@ -84,7 +84,7 @@ pub(crate) struct Machine {
     /// Why it gets no turn for each name.
     pub(crate) waits: BTreeMap<NameKey, Arc<Wait>>,
     /// The names of the slots that it may have used since its latest report to this server.
-    pub(crate) unreported: BTreeSet<NameKey>,
+    pub(crate) names_in_doubt: BTreeSet<NameKey>,
     /// The names that have been announced as unhealthy, and have not passed since.
     pub(crate) unhealthy: BTreeSet<NameKey>,
     /// For each name, the last version that was unhealthy here and did not recover. It stays failed after the next change.
@@ -212,7 +212,7 @@ impl Machine {
             slots: None,
             slot_index: SlotIndex::default(),
             waits: BTreeMap::new(),
-            unreported: BTreeSet::new(),
+            names_in_doubt: BTreeSet::new(),
             unhealthy: BTreeSet::new(),
             unrecovered: BTreeMap::new(),
             removed: BTreeMap::new(),
@@ -431,7 +431,8 @@ impl Machine {
     /// A machine is granted a trial, drains, and only then reports the candidate. That report can arrive after the discard,
     /// and at another server first, which then takes back the trial's slot.
     pub(crate) fn may_have_swapped(&self, name: NameKey) -> bool {
-        self.unreported.contains(&name) || self.records.get(&name).is_some_and(|it| it.activity == Activity::Activating)
+        self.names_in_doubt.contains(&name)
+            || self.records.get(&name).is_some_and(|it| it.activity == Activity::Activating)
     }
 
     /// Returns the latest report about a rollout of the name. A pass ends with the removal of its deployment.

@@ -41,12 +41,15 @@ impl Machine {
         self.trials().and_then(|trials| trials.told.get(&name)).is_some_and(|(order, ..)| order.delay_ms.is_some())
     }
 
-    fn grant(&mut self, slot: &Slot) {
+    /// A slot with a later serial comes from a report that only another server has received.
+    fn note_doubt(&mut self, slot: &Slot) {
         let is_behind = self.slots.as_ref().is_some_and(|report| report.serial < slot.serial);
         if is_behind || matches!(slot.purpose, Purpose::Trial { .. }) {
-            self.unreported.extend(&slot.names);
+            self.names_in_doubt.extend(&slot.names);
         }
+    }
 
+    fn grant(&mut self, slot: &Slot) {
         let Purpose::Turn { number, soak_ms } = slot.purpose else { return };
         if self.slots.is_some()
             && let Some(open) = &mut self.connection
@@ -146,9 +149,12 @@ impl Roster {
 
     /// Tells the machines the result of a committed step.
     pub(crate) fn answer(&mut self, ledger: &Ledger, Findings { turns, trials, settled }: Findings) {
-        self.machines.values_mut().for_each(|machine| machine.unreported.clear());
+        self.machines.values_mut().for_each(|machine| machine.names_in_doubt.clear());
         for slot in ledger.values().flat_map(|stored| &stored.turns.slots) {
-            self.machines.entry(slot.machine).and_modify(|machine| machine.grant(slot));
+            if let Some(machine) = self.machines.get_mut(&slot.machine) {
+                machine.note_doubt(slot);
+                machine.grant(slot);
+            }
         }
         let mut settled_on: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (id, name, change) in settled {
@@ -276,4 +282,43 @@ fn newly_blocked(known: &mut BTreeMap<NameKey, Arc<Wait>>, now: BTreeMap<NameKey
     let before = std::mem::replace(known, now);
     let blocked = before.iter().chain(&*known).filter(|(_, wait)| wait.is_blocked());
     blocked.map(|(name, _)| *name).filter(|name| before.get(name) != known.get(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use grapevine_control::wire::deploy_report::{Activity, Health};
+    use grapevine_control::wire::slot::SlotReport;
+
+    use super::*;
+
+    /// Returns whether a machine whose latest report has serial 5 may have swapped the name of its slot.
+    fn may_have_swapped(purpose: Purpose, serial: u64, activity: Activity) -> bool {
+        let name = NameKey::new(&"ci".parse().unwrap(), "site");
+        let mut machine = Machine::unreported();
+        machine.set_slots(Some(SlotReport { serial: 5, ..SlotReport::default() }));
+        machine.set_record(&DeploymentReport { activity, ..DeploymentReport::new(name, None, Health::Passed) });
+
+        machine.note_doubt(&Slot {
+            machine: PeerId([1; _]),
+            zone: None,
+            purpose,
+            serial,
+            since_ms: 0,
+            declared: Vec::new(),
+            group: vec![name],
+            names: vec![name],
+            live: Vec::new(),
+        });
+        machine.may_have_swapped(name)
+    }
+
+    #[test]
+    fn only_a_current_and_idle_report_without_a_trial_rules_out_a_swap() {
+        let turn = Purpose::Turn { number: 1, soak_ms: None };
+        assert!(!may_have_swapped(turn, 5, Activity::Idle));
+
+        assert!(may_have_swapped(turn, 6, Activity::Idle));
+        assert!(may_have_swapped(turn, 5, Activity::Activating));
+        assert!(may_have_swapped(Purpose::Trial { rollout: 1, attempt: 1 }, 5, Activity::Idle));
+    }
 }

@@ -70,8 +70,8 @@ impl Part {
     pub(super) fn in_delivery(base: &Delivery<'_>, (id, machine): (PeerId, &Machine), release: &Release) -> Self {
         let mut state = base.standing(machine).delivery;
         let discarded = release.discarded.as_ref().or(release.rollout.as_ref());
-        let may_try = base.key.is_some_and(|key| machine.may_have_swapped(key));
-        if state == RolloutState::Done && discarded.is_some_and(|it| may_try || machine.has_candidate_of(&id, it)) {
+        let is_in_doubt = base.key.is_some_and(|key| machine.may_have_swapped(key));
+        if state == RolloutState::Done && discarded.is_some_and(|it| is_in_doubt || machine.has_candidate_of(&id, it)) {
             state = if machine.is_online() { RolloutState::Fetching } else { RolloutState::Offline };
         }
 
