@@ -24,7 +24,7 @@ use crate::args::peer::Peer;
 use crate::args::push::Push;
 use crate::args::republish::Republish;
 use crate::args::restart::Restart;
-use crate::args::rollout::{PolicyFlags, Rollout};
+use crate::args::rollout::{Lock, PolicyFlags, Rollout, Unlock};
 use crate::args::serve::Serve;
 use crate::args::setup::{Completions, Config, Man};
 use crate::args::shared_storage::Migrate;
@@ -179,7 +179,8 @@ pub enum Command {
     /// Publish a version under another name, without an upload.
     #[command(after_help = "Obeys the target's policy. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine promote staging/app prod/app\n  \
-        grapevine promote staging/app prod/app --version 7")]
+        grapevine promote staging/app prod/app --version 7 --dry-run\n  \
+        grapevine promote staging/app prod/app --with prod/worker=staging/worker")]
     Promote(Promote),
     /// Publish the content of an earlier version as a new version.
     #[command(
@@ -187,6 +188,15 @@ pub enum Command {
         Examples:\n  grapevine rollback web/nginx\n  grapevine rollback web/nginx --from op-mxkq3z7c --now\n  grapevine rollback web/nginx --to 7"
     )]
     Rollback(Rollback),
+    /// Refuse new releases of an artifact or a service.
+    #[command(
+        after_help = "Pushes and promotions of other content then exit with status 2. Rollbacks, restarts and an open \
+        rollout continue.\n\nExamples:\n  grapevine lock shop -m 'checkout is down'"
+    )]
+    Lock(Lock),
+    /// Allow releases of a locked artifact or service again.
+    #[command(after_help = "Examples:\n  grapevine unlock shop")]
+    Unlock(Unlock),
     /// Restart a service's machines, a few at a time.
     #[command(after_help = "The first failure blocks the other machines. Exit statuses are those of `push`.\n\n\
         Examples:\n  grapevine restart shop")]
@@ -230,13 +240,19 @@ pub enum Command {
         grapevine cluster init office\n  \
         grapevine cluster invite")]
     Cluster(Cluster),
-    /// Manage API users.
+    /// Manage API users and their grants.
     #[command(subcommand)]
-    #[command(after_help = "Examples:\n  grapevine user add alice --role admin")]
+    #[command(
+        after_help = "With a server's URL and no `--data-dir`, these commands use the API, which takes an admin's token.\n\n\
+        Examples:\n  grapevine user add alice --role admin\n  grapevine user grant bob operate 'ci/prod/*'"
+    )]
     User(User),
     /// Manage API tokens.
     #[command(subcommand)]
-    #[command(after_help = "Examples:\n  grapevine token create alice")]
+    #[command(
+        after_help = "With a server's URL and no `--data-dir`, these commands use the API, which takes an admin's token.\n\n\
+        Examples:\n  grapevine token create alice"
+    )]
     Token(TokenCommand),
     /// Back up a running server's data directory, or verify a backup.
     #[command(after_help = "An update keeps the state that it replaces for seven days.\n\n\
@@ -387,6 +403,8 @@ impl Command {
             | Self::Trace(_)
             | Self::Diff(_)
             | Self::Rollout(_)
+            | Self::Lock(_)
+            | Self::Unlock(_)
             | Self::Simulate(_)
             | Self::Bench(_)
             | Self::Fsck(_)
@@ -425,8 +443,8 @@ impl Command {
             | Self::Migrate(Migrate { data_dir, .. })
             | Self::Restore(Restore { data_dir, .. }) => Some(data_dir),
             Self::Cluster(command) => Some(command.data_dir()),
-            Self::User(command) => Some(command.data_dir()),
-            Self::Token(command) => Some(command.data_dir()),
+            Self::User(command) => command.place().local_dir(),
+            Self::Token(command) => command.place().local_dir(),
             _ => None,
         }
     }

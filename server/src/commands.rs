@@ -15,6 +15,7 @@ use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use grapevine_base::{os, rlimit};
 use grapevine_bench::args::Bench;
 use grapevine_client::publish::error::PublishError;
+use grapevine_control::wire::lock::LockIn;
 use grapevine_deploy::export::{self, ExportConfig, Exporter};
 use grapevine_deploy::hook::Hook;
 use grapevine_lab::concurrency;
@@ -219,6 +220,8 @@ pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> 
         Command::Policy(flags) => block_on(rollout::policy(flags)),
         Command::Rollout(command) => block_on(rollout::control(command)),
         Command::Promote(flags) => block_on(names::promote(flags)),
+        Command::Lock(flags) => block_on(rollout::set_locks(flags.subject, Some(LockIn { message: flags.message }))),
+        Command::Unlock(flags) => block_on(rollout::set_locks(flags, None)),
         Command::Rollback(flags) => block_on(rollback::run(flags)),
         Command::Restart(flags) => block_on(operate::restart(flags)),
         Command::Machines(flags) => block_on(client::run_machines(flags)),
@@ -228,7 +231,7 @@ pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> 
         Command::Peer(flags) => run_peer(flags, config),
         Command::Bridge(flags) => block_on(async { bridge::run(flags, service_signals()?).await }),
         Command::Cluster(command) => block_on(cluster::run(command)),
-        Command::User(command) => accounts::run_user(command),
+        Command::User(command) => accounts::run_user(&command),
         Command::Token(command) => accounts::run_token(command),
         Command::Backup(flags) => backup::back_up(&flags),
         Command::Restore(flags) => backup::restore(&flags),

@@ -40,7 +40,7 @@ const SERVICE_SCHEMES: [&str; 3] = ["tcp://", "udp://", "sctp://"];
 
 /// Flags that restrict a command, each with the consequence of leaving it out. An unset CI secret is an empty variable,
 /// so these are refused if they are empty.
-const RESTRICTIONS: [(&str, &str, &str); 9] = [
+const RESTRICTIONS: [(&str, &str, &str); 11] = [
     ("token", "scope", "the token would reach every name that its user does"),
     ("token", "read-only", "the token could write"),
     ("token", "expires", "the token would never expire"),
@@ -50,6 +50,8 @@ const RESTRICTIONS: [(&str, &str, &str); 9] = [
     ("push", "exclude-from", "it would exclude nothing"),
     ("push", "if-version", "the push would replace any version"),
     ("push", "dry-run", "the push would be published"),
+    ("promote", "if-version", "the promotion would replace any version"),
+    ("promote", "dry-run", "the promotion would be published"),
 ];
 
 /// A command that reads every top-level key and requires no argument.
@@ -166,7 +168,8 @@ fn parse(
         let flags = innermost(&lenient);
         let needs_data_dir =
             flags.ids().any(|id| id == "data_dir") && !matches!(flags.try_get_one("verify"), Ok(Some(true)));
-        let command = lenient.subcommand_name().filter(|_| needs_data_dir && !layers.is_given(&lenient, DATA_DIR));
+        let has_place = layers.is_given(&lenient, DATA_DIR) || uses_api(&lenient, &layers);
+        let command = lenient.subcommand_name().filter(|_| needs_data_dir && !has_place);
         let default = command.filter(|_| named.is_none()).map_or(Ok(None), packaged::file_for)?;
         if let Some(path) = named.or(default) {
             let file = ConfigFile::read(path, &definition)?;
@@ -259,12 +262,21 @@ fn complete(
         }
         args::Command::Bridge(bridge) => bridge.amqp_url = amqp_urls(matches).unwrap_or_default(),
         args::Command::Peer(peer) => peer.content_given = layers.is_given(matches, "content"),
+        args::Command::User(user) if !uses_api(matches, layers) => user.place_mut().url = None,
+        args::Command::Token(token) if !uses_api(matches, layers) => token.place_mut().url = None,
         args::Command::Config(Config::Check(check)) if check.label.is_empty() => {
             check.file = check.file.take().or(config.clone());
         }
         _ => {}
     }
     command.contradiction().map_or(Ok(()), |message| Err(ConfigError::Flags(message)))
+}
+
+/// Returns whether `user` or `token` is to act on a server's URL, because that comes from a stronger source than any
+/// data directory. A packaged machine has the directory in its configuration file, also for a user who cannot open it.
+fn uses_api(matches: &ArgMatches, layers: &Layers<'_>) -> bool {
+    matches!(matches.subcommand_name(), Some("user" | "token"))
+        && layers.strength(matches, "url") > layers.strength(matches, DATA_DIR)
 }
 
 fn innermost(matches: &ArgMatches) -> &ArgMatches {
@@ -334,7 +346,35 @@ enum Source {
     File { path: PathBuf, key: String },
 }
 
+/// Where a flag's value comes from. Each overrides the earlier ones.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Strength {
+    Default,
+    File,
+    Variable,
+    CommandLine,
+}
+
 impl Layers<'_> {
+    fn strength(&self, matches: &ArgMatches, flag: &str) -> Strength {
+        let matches = innermost(matches);
+        let id = flag.replace('-', "_");
+        // Other commands' flags have presets too.
+        if !matches.ids().any(|known| *known == id) {
+            return Strength::Default;
+        }
+        if matches.value_source(&id) == Some(ValueSource::CommandLine) {
+            return Strength::CommandLine;
+        }
+
+        let presets = self.presets.iter().filter(|preset| preset.flag == flag);
+        let strengths = presets.map(|preset| match preset.source {
+            Source::File { .. } => Strength::File,
+            Source::Variable(_) => Strength::Variable,
+        });
+        strengths.max().unwrap_or(Strength::Default)
+    }
+
     /// Returns whether a flag of the selected command was set by any source.
     fn is_given(&self, matches: &ArgMatches, flag: &str) -> bool {
         innermost(matches).value_source(&flag.replace('-', "_")) == Some(ValueSource::CommandLine)

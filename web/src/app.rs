@@ -153,6 +153,7 @@ fn track_identity(session: Session) {
                     scoped,
                     demo,
                     downloads,
+                    ..
                 }) => {
                     user::set_access(Access { role, reads_only, scoped, no_experiments, demo, downloads });
                     session.in_cluster.set(Some(cluster.is_some()));

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::stream::{iter, try_unfold};
 use futures_util::{Stream, TryStreamExt as _};
-use grapevine_base::hint::Hint;
 use grapevine_net::tls::Trust;
 use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, LINK, LOCATION};
 use reqwest::redirect::Policy;
@@ -19,6 +18,7 @@ use crate::endpoint::{Endpoint, Proxy};
 use crate::error::{CONNECT_TIMEOUT, ClientError};
 use crate::retry::{Patience, Retry};
 
+mod accounts;
 pub(crate) mod known_chunks;
 pub(crate) mod names;
 pub(crate) mod policies;
@@ -103,12 +103,6 @@ impl Client {
 
     pub(crate) fn user(&self) -> Option<&UserId> {
         self.user.as_ref()
-    }
-
-    /// Suggests a command that acts for the same user.
-    pub fn hint(&self, command: &'static str) -> Hint {
-        let hint = Hint::client(command);
-        if let Some(user) = &self.user { hint.user(user.as_str()) } else { hint }
     }
 
     /// Sends a request without a body.

@@ -53,7 +53,7 @@ pub enum ClientError {
 
 impl ClientError {
     /// Returns whether Grapevine itself, and not a proxy, reported that the resource does not exist.
-    pub(crate) fn is_not_found(&self) -> bool {
+    pub fn is_not_found(&self) -> bool {
         self.kind() == Some("not-found")
     }
 

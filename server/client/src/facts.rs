@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::lock::Lock;
 use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::service_status::{ServiceMachine, ServiceStatus};
@@ -20,21 +21,26 @@ pub fn health(name: &str, facts: &FleetFacts) -> String {
     format!("{}: {}", printable(name), facts.describe_health())
 }
 
-/// Returns the health, the releases, and the operation if there has been one.
+/// Returns the health, the releases, the operation if there has been one, and any locks.
 pub fn summary(name: &str, facts: &FleetFacts) -> Vec<String> {
     let runs = format!("runs: {}", facts.describe_runs());
-    [health(name, facts), runs].into_iter().chain(operation(facts)).collect()
+    [health(name, facts), runs]
+        .into_iter()
+        .chain(operation(facts))
+        .chain(facts.locks.iter().map(Lock::sentence))
+        .collect()
 }
 
 fn operation(facts: &FleetFacts) -> Option<String> {
     Some(operations::line(facts.operation.as_ref()?, facts.has_names()))
 }
 
-/// Returns the health in one line, with the operation unless that is over.
+/// Returns the health in one line, with the operation unless that is over, and any locks.
 pub(crate) fn outline(name: &str, facts: &FleetFacts) -> String {
     let is_current = facts.operation.as_ref().is_some_and(|it| it.state < OperationState::Finished);
     let operation = if is_current { operation(facts).map(|line| format!("; {line}")) } else { None };
-    health(name, facts) + &operation.unwrap_or_default()
+    let locks = facts.locks.iter().map(|lock| format!("; {}", lock.sentence()));
+    locks.fold(health(name, facts) + &operation.unwrap_or_default(), |line, lock| line + &lock)
 }
 
 /// Prints a row for each machine.

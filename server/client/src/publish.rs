@@ -1,4 +1,4 @@
-//! The commands that work with names: `push`, `pull`, `ls`, `rm`, `history` and `rollback`.
+//! The commands that work with names: `push`, `pull`, `ls`, `rm`, `history`, `promote`, `rollback` and `lock`.
 
 use std::io::{self, Write as _};
 
@@ -19,17 +19,20 @@ mod delta;
 pub mod error;
 mod fallback;
 mod fleet_preview;
+mod lock;
 mod old_blocks;
 pub mod owner;
 mod patch;
 mod policy;
 pub mod print;
+pub mod promote;
 pub mod pull;
 pub mod push;
 pub mod releases;
 pub mod rollback;
 mod screening;
 mod secrets;
+mod target;
 
 /// Carries out those commands for one user.
 #[derive(Debug, Clone)]
@@ -60,10 +63,10 @@ impl Session {
     }
 
     pub(crate) async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
-        let found = self.client.named(name).await?;
-        found.ok_or_else(|| {
-            PublishError::Refused(format!("you have no file named {name}; list names with {}", Hint::client("ls")))
-        })
+        match self.client.named(name).await? {
+            Some(latest) => Ok(latest),
+            None => Err(self.unknown(name).await),
+        }
     }
 
     /// Returns a retained version.
@@ -74,11 +77,12 @@ impl Session {
             Some(_) => "was pruned, because the server retains only the newest versions",
             None => "does not exist",
         };
-        Err(PublishError::Refused(format!("version {version} of {name} {problem}; see {}", self.history_hint(name))))
+        let hint = self.history_hint(name);
+        Err(PublishError::Refused(format!("version {version} of {} {problem}; see {hint}", self.client.spell(name))))
     }
 
     fn history_hint(&self, name: &Name) -> Hint {
-        self.client.hint("history").operand(name.as_str())
+        Hint::client("history").operand(&self.client.spell(name))
     }
 }
 

@@ -18,6 +18,8 @@ pub struct PushRequest {
     pub allow_kind_change: bool,
     /// Whether content that a rollback has withdrawn may return.
     pub again: bool,
+    /// Whether a lock on the name is overridden.
+    pub despite_lock: bool,
     /// Whether the name's policy is bypassed.
     pub is_immediate: bool,
     /// Whether every file is read, whatever the cache says.

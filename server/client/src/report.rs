@@ -10,6 +10,7 @@ use grapevine_control::wire::wait::{WAITING, Wait, Waiter};
 use shared::format::{counted, printable};
 use shared::wire::fleet::RolloutState;
 
+use crate::spelling::spelled;
 use crate::terminal::align;
 
 pub(crate) const REMOVED: &str = "no longer deployed on any machine";
@@ -79,7 +80,8 @@ fn headline(delivery: &DeliveryOut) -> String {
         }
         _ => delivery.summary(),
     };
-    format!("{filename} v{version}{}: {summary}", if *superseded { " (superseded)" } else { "" })
+    let name = spelled(owner_id, filename);
+    format!("{name} v{version}{}: {summary}", if *superseded { " (superseded)" } else { "" })
 }
 
 /// Keeps the order, which has failures first. Finished machines get a row each, with their time, if all fit.

@@ -13,6 +13,7 @@ use shared::format::{counted, listed, printable};
 use shared::wire::fleet::RolloutState;
 
 use crate::report;
+use crate::spelling::spelled;
 
 /// Prints the state, and the machines that have failed or, after an abort, do not run the version below the rollout.
 /// `down` has the machines that have failed that version.
@@ -22,8 +23,8 @@ pub(crate) fn print(
     down: &[DeliveryMachine],
     out: &mut impl Write,
 ) -> io::Result<()> {
-    let name = &delivery.filename;
-    writeln!(out, "{}", progress(&delivery.owner_id, name, stages))?;
+    let name = &spelled(&delivery.owner_id, &delivery.filename);
+    writeln!(out, "{}", progress(&delivery.owner_id, &delivery.filename, stages))?;
     if !stages.held.is_empty() {
         writeln!(out, "{}", printable(&format!("{}: not changing {}", name, stages.held.join(", "))))?;
     }
@@ -124,7 +125,7 @@ pub fn progress(owner: &str, name: &str, stages: &StagesOut) -> String {
         StagesState::Promoted => format!("promoted to v{}", stages.version),
         StagesState::Superseded => "a later push or a rollback has ended the rollout".to_owned(),
     };
-    printable(&format!("{name}: {state}"))
+    printable(&format!("{}: {state}", spelled(owner, name)))
 }
 
 /// Describes a policy as the flags that set it.

@@ -1,11 +1,10 @@
 //! `grapevine status`: finds one file or all files, for a wait.
 
 mod listing;
-mod lookup;
+pub(crate) mod lookup;
 mod print;
 
 use grapevine_control::wire::delivery::DeliveryOut;
-use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 
 pub use self::listing::Listing;
@@ -50,7 +49,10 @@ impl Wait {
             *out = self.look_up(file, matches, Some(promoted.version)).await?;
         }
         out.stages = stages;
-        delivery.release = self.client.release(&delivery.out.id).await?.filter(ReleaseOut::is_deployed);
+        match self.client.release(&delivery.out.id).await? {
+            Some(release) if release.is_deployed() => delivery.release = Some(release),
+            release => delivery.locks = release.map_or_default(|release| release.facts.locks),
+        }
         Ok(delivery)
     }
 

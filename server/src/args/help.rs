@@ -28,16 +28,18 @@ const EVERYDAY: [(&str, &str); 3] = [
 const RARE: &str = "accept-legacy ca-file config log-format proxy retry-for token";
 
 /// Each page of the manual, after the commands that it explains. The others link to the index.
-const GUIDES: [(&str, &str); 14] = [
+const GUIDES: [(&str, &str); 16] = [
     ("push pull ls history diff rm", "guides/publish"),
     ("status restart", "guides/status"),
     ("policy rollout promote", "guides/release"),
     ("rollback", "guides/roll-back"),
+    ("lock unlock", "guides/lock"),
     ("machines", "guides/machines"),
     ("watch trace", "start/uploads"),
     ("peer", "guides/deploy-files"),
     ("bridge", "guides/by-hand"),
-    ("cluster user token", "operate/security"),
+    ("user", "guides/team"),
+    ("cluster token", "operate/security"),
     ("backup restore fsck", "operate/backup"),
     ("migrate", "operate/failover"),
     ("config", "reference/configuration"),

@@ -12,6 +12,7 @@ use grapevine_client::wait::verdict::Until;
 use grapevine_control::rollout::rollback::Goal;
 use shared::ids::Version;
 
+use crate::args::push::{SAFEGUARDS, expected_version};
 use crate::args::values::{DEFAULT_WAIT, message, version};
 use crate::args::{CONNECTION, ServerFlags};
 
@@ -86,7 +87,7 @@ fn change(text: &str) -> Result<Goal, String> {
 /// Arguments of `grapevine pull`.
 #[derive(Debug, Clone, Args)]
 pub struct Pull {
-    /// Artifact to download or, for an admin, `OWNER/NAME`.
+    /// Artifact to download, as `NAME` or `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_PULL_NAME")]
     pub name: Name,
     /// Where to save it, or `-` for standard output. Defaults to the last segment of NAME. A file replaces an existing
@@ -123,7 +124,7 @@ pub struct List {
 /// Arguments of `grapevine rm`.
 #[derive(Debug, Clone, Args)]
 pub struct Remove {
-    /// Artifact to delete or, for an admin, `OWNER/NAME`.
+    /// Artifact to delete, as `NAME` or `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_RM_NAME")]
     pub name: Name,
     /// Delete it although machines deploy it. They keep their live release, but no new machine can get it.
@@ -136,7 +137,7 @@ pub struct Remove {
 /// Arguments of `grapevine history`.
 #[derive(Debug, Clone, Args)]
 pub struct History {
-    /// Artifact or service whose versions and operations to list. Admins and viewers can give any `OWNER/NAME`.
+    /// Artifact or service whose versions and operations to list. Another user's artifact is `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_HISTORY_NAME")]
     pub name: Name,
     #[command(flatten)]
@@ -146,7 +147,7 @@ pub struct History {
 /// Arguments of `grapevine rollback`.
 #[derive(Debug, Clone, Args)]
 pub struct Rollback {
-    /// Artifact to roll back or, for an admin, `OWNER/NAME`.
+    /// Artifact to roll back, as `NAME` or `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_ROLLBACK_NAME")]
     pub name: Name,
     /// Version whose content to publish, whatever speaks against it. Defaults to the previous one.
@@ -172,7 +173,7 @@ pub struct Rollback {
 /// Arguments of `grapevine diff`.
 #[derive(Debug, Clone, Args)]
 pub struct Diff {
-    /// Artifact whose versions to compare or, for an admin, `OWNER/NAME`.
+    /// Artifact whose versions to compare, as `NAME` or `OWNER/NAME`.
     #[arg(value_name = "NAME", env = "GRAPEVINE_DIFF_NAME")]
     pub name: Name,
     /// The old version. Defaults to the one before TO.
@@ -187,11 +188,12 @@ pub struct Diff {
 
 /// Arguments of `grapevine promote`.
 #[derive(Debug, Clone, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub struct Promote {
-    /// Artifact whose content to publish or, for an admin, `OWNER/NAME`.
+    /// Artifact whose content to publish, as `NAME` or `OWNER/NAME`.
     #[arg(value_name = "SOURCE", env = "GRAPEVINE_PROMOTE_SOURCE")]
     pub source: Name,
-    /// Name to publish it under or, for an admin, `OWNER/NAME`.
+    /// Name to publish it under, as `NAME` or `OWNER/NAME`.
     #[arg(value_name = "TARGET", env = "GRAPEVINE_PROMOTE_TARGET")]
     pub target: Name,
     /// Version of SOURCE to publish. Defaults to the latest, unless that has only failed or has an open or aborted
@@ -201,16 +203,34 @@ pub struct Promote {
     /// Message for the history, of at most 1,000 bytes. Defaults to that of the version.
     #[arg(short, long, value_name = "TEXT", value_parser = message, allow_hyphen_values = true, env = "GRAPEVINE_MESSAGE")]
     pub message: Option<String>,
+    /// Also promote the latest version of SOURCE to TARGET, and release them together (repeatable), as `push --with` does.
+    #[arg(long, value_name = "TARGET=SOURCE", value_parser = member, env = "GRAPEVINE_PROMOTE_WITH")]
+    pub with: Vec<(Name, Name)>,
+    /// Show the differences from the latest version of TARGET, and publish nothing. Also validate a fleet configuration,
+    /// and list its effects.
+    #[arg(long, env = "GRAPEVINE_DRY_RUN")]
+    pub dry_run: bool,
 
+    /// Publish only if N is the latest version of TARGET and no rollout of other content is open. 0 requires a new artifact.
+    #[arg(long, value_name = "N", value_parser = expected_version, env = "GRAPEVINE_IF_VERSION", help_heading = SAFEGUARDS)]
+    pub if_version: Option<u64>,
     /// Publish the content although a rollback has withdrawn it from TARGET.
-    #[arg(long, env = "GRAPEVINE_AGAIN")]
+    #[arg(long, env = "GRAPEVINE_AGAIN", help_heading = SAFEGUARDS)]
     pub again: bool,
-
+    /// Publish a hotfix although TARGET is locked. The lock stays.
+    #[arg(long, env = "GRAPEVINE_DESPITE_LOCK", help_heading = SAFEGUARDS)]
+    pub despite_lock: bool,
     /// Let an empty file replace a deployed one.
-    #[arg(long, env = "GRAPEVINE_ALLOW_EMPTY")]
+    #[arg(long, env = "GRAPEVINE_ALLOW_EMPTY", help_heading = SAFEGUARDS)]
     pub allow_empty: bool,
     #[command(flatten)]
     pub waiting: WaitFlags,
     #[command(flatten)]
     pub common: NameFlags,
+}
+
+fn member(text: &str) -> Result<(Name, Name), String> {
+    let (target, source) = text.split_once('=').ok_or("expected TARGET=SOURCE, such as prod/worker=staging/worker")?;
+    let parse = |name: &str| name.parse::<Name>().map_err(|error| error.to_string());
+    Ok((parse(target)?, parse(source)?))
 }

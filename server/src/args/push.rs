@@ -14,7 +14,7 @@ use crate::args::names::{NameFlags, WaitFlags};
 use crate::args::values::{message, version};
 
 const SOURCE: &str = "Source";
-const SAFEGUARDS: &str = "Safeguards";
+pub(super) const SAFEGUARDS: &str = "Safeguards";
 
 /// Arguments of `grapevine push`.
 #[derive(Debug, Clone, Args)]
@@ -23,8 +23,8 @@ pub struct Push {
     /// File or directory to publish, or `-` for standard input.
     #[arg(value_name = "PATH", value_parser = path(), env = "GRAPEVINE_PUSH_PATH")]
     pub path: PathBuf,
-    /// Name to publish under, such as web/nginx. Defaults to the last component of PATH. An admin may give another
-    /// user's `OWNER/NAME`.
+    /// Name to publish under, such as web/nginx. Defaults to the last component of PATH. Another user's artifact is
+    /// `OWNER/NAME`.
     #[arg(long, value_name = "NAME", env = "GRAPEVINE_PUSH_NAME")]
     pub name: Option<Name>,
     /// Also publish PATH under NAME, and release them together (repeatable). They have one rollout and one restart per
@@ -78,6 +78,9 @@ pub struct Push {
     /// Publish the content although a rollback has withdrawn it.
     #[arg(long, env = "GRAPEVINE_AGAIN", help_heading = SAFEGUARDS)]
     pub again: bool,
+    /// Publish a hotfix although the artifact is locked. The lock stays.
+    #[arg(long, env = "GRAPEVINE_DESPITE_LOCK", help_heading = SAFEGUARDS)]
+    pub despite_lock: bool,
 
     /// Publish to all machines at once, although the artifact has a policy. Ends an open rollout.
     #[arg(long, env = "GRAPEVINE_PUSH_NOW", help_heading = SAFEGUARDS)]
@@ -107,7 +110,7 @@ impl Push {
     }
 }
 
-fn expected_version(text: &str) -> Result<u64, String> {
+pub(super) fn expected_version(text: &str) -> Result<u64, String> {
     if text.trim() == "0" { Ok(0) } else { version(text).map(|version| version.0).map_err(|error| error.to_string()) }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn patient_program(text: &str) -> Result<PathBuf, String> {
 /// Parses one of `values` by its display name.
 pub(super) fn one_of<T, const COUNT: usize>(values: [T; COUNT]) -> impl TypedValueParser<Value = T>
 where
-    T: ToString + FromStr<Err = String> + Clone + Send + Sync + 'static,
+    T: ToString + FromStr<Err: Into<Box<dyn std::error::Error + Send + Sync>>> + Clone + Send + Sync + 'static,
 {
     PossibleValuesParser::new(values.map(|value| value.to_string())).try_map(|name| name.parse::<T>())
 }

@@ -78,7 +78,7 @@ pub(super) async fn run_republish(flags: Republish) -> anyhow::Result<()> {
 
 pub(super) async fn run_trace(flags: Trace) -> anyhow::Result<()> {
     let client = client(ServerFlags { url: flags.url, user: flags.user, client: flags.calling })?;
-    let trace = trace::fetch(client, &flags.file).await?;
+    let trace = trace::fetch(&client, &flags.file).await?;
     let mut out = Output::default();
     Ok(trace.lines().try_for_each(|line| writeln!(out, "{}", printable(line)))?)
 }

@@ -11,7 +11,6 @@ use grapevine_client::error::ClientError;
 use grapevine_client::operations;
 use grapevine_client::publish::Session;
 use grapevine_client::publish::error::PublishError;
-use grapevine_client::publish::owner::Access;
 use grapevine_client::wait::operation::Followed;
 use grapevine_client::wait::verdict::Verdict;
 use grapevine_client::wait::{Subject, Wait};
@@ -89,8 +88,8 @@ pub(super) fn session(flags: &NameFlags) -> anyhow::Result<Session> {
     Ok(Session { client: client(flags.server.clone())?.retrying_for(flags.retry_for) })
 }
 
-pub(super) async fn address(flags: &NameFlags, name: Name, access: Access) -> anyhow::Result<(Session, Name)> {
-    session(flags)?.address(name, access).await.map_err(classify)
+pub(super) async fn address(flags: &NameFlags, name: Name) -> anyhow::Result<(Session, Name)> {
+    session(flags)?.address(name).await.map_err(classify)
 }
 
 pub(super) fn classify(error: PublishError) -> anyhow::Error {

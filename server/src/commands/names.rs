@@ -7,13 +7,13 @@ use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_client::operations;
 use grapevine_client::publish::error::PublishError;
-use grapevine_client::publish::owner::Access;
+use grapevine_client::publish::promote::Promotion;
 use grapevine_client::publish::pull::Pulled;
 use grapevine_client::publish::releases::print_diff;
 use grapevine_client::publish::{Session, print};
 use grapevine_client::push_request::PushRequest;
 use grapevine_control::wire::deploy_status::VersionOut;
-use grapevine_control::wire::releases::{DryRunReport, PromoteIn};
+use grapevine_control::wire::releases::{DiffOut, DryRunReport, PromoteIn};
 use grapevine_tree::pack::ScanOptions;
 use shared::format::printable;
 use shared::wire::labels::Labels;
@@ -33,7 +33,7 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
     let Push { path, name, waiting, common, .. } = flags;
     let readers = Some(Labels::union(&flags.readers).map_err(bad_flag)?).filter(|readers| !readers.is_empty());
     let (session, name) = match name {
-        Some(name) => address(&common, name, Access::Publish).await.map(|(session, name)| (session, Some(name)))?,
+        Some(name) => address(&common, name).await.map(|(session, name)| (session, Some(name)))?,
         None => (session(&common)?, None),
     };
     let request = PushRequest {
@@ -48,6 +48,7 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
             keeps_git: flags.keep_git,
         },
         again: flags.again,
+        despite_lock: flags.despite_lock,
         is_immediate: flags.now,
         is_rescan: flags.rescan,
         message: flags.message,
@@ -59,12 +60,16 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
 
     let mut others = Vec::new();
     for (name, path) in flags.with {
-        let (session, name) = address(&common, name, Access::Publish).await?;
+        let (session, name) = address(&common, name).await?;
         others.push((session, PushRequest { path, name: Some(name), if_version: None, ..request.clone() }));
     }
 
     if flags.dry_run {
-        return dry_run(&session, request, others, common.json).await;
+        let mut previews = Vec::new();
+        for (session, request) in [(session, request)].into_iter().chain(others) {
+            previews.push(session.preview(request).await.map_err(classify)?);
+        }
+        return print_previews(previews, common.json);
     }
     let published =
         if others.is_empty() { session.publish(request).await } else { session.publish_set(request, others).await };
@@ -72,55 +77,60 @@ pub(super) async fn push(flags: Push) -> anyhow::Result<()> {
     report_pushed(&session, published, &waiting, common.json).await
 }
 
-/// Prints nothing until every name has passed, so that a failure is the only JSON document.
-async fn dry_run(
-    session: &Session,
-    request: PushRequest,
-    others: Vec<(Session, PushRequest)>,
-    json: bool,
-) -> anyhow::Result<()> {
-    let first = session.preview(request).await.map_err(classify)?;
-    let mut rest = Vec::new();
-    for (session, request) in others {
-        rest.push(session.preview(request).await.map_err(classify)?);
+/// Runs after every name has passed, so that a failure is the only JSON document.
+fn print_previews(previews: Vec<(String, DiffOut)>, json: bool) -> anyhow::Result<()> {
+    let mut out = Output::default();
+    if !json {
+        return Ok(previews.iter().try_for_each(|(name, diff)| print_diff(name, diff, false, &mut out))?);
     }
 
-    let mut out = Output::default();
-    if json {
-        let report = |(name, diff): (Name, _)| DryRunReport { name: name.to_string(), diff, with: Vec::new() };
-        let with = rest.into_iter().map(report).collect();
-        return Ok(print::json(&DryRunReport { with, ..report(first) }, &mut out)?);
-    }
-    Ok([first].iter().chain(&rest).try_for_each(|(name, diff)| print_diff(name, diff, false, &mut out))?)
+    let mut reports = previews.into_iter().map(|(name, diff)| DryRunReport { name, diff, with: Vec::new() });
+    let report = reports.next().map(|first| DryRunReport { with: reports.collect(), ..first });
+    Ok(print::json(&report, &mut out)?)
 }
 
 pub(super) async fn promote(flags: Promote) -> anyhow::Result<()> {
-    let Promote { source, target, version, message, again, allow_empty, waiting, common } = flags;
-    let given = source.to_string();
-    let (reader, source) = address(&common, source, Access::Existing).await?;
-    // If the source names its owner, a target with the same beginning is that owner's too, even if it is new.
-    let owner = given.strip_suffix(source.as_str()).filter(|owner| !owner.is_empty());
-    let (session, target) = match owner.and_then(|owner| target.as_str().strip_prefix(owner)?.parse().ok()) {
-        Some(bare) => (reader.clone(), bare),
-        None => address(&common, target, Access::Publish).await?,
+    let Promote { source, target, message, again, allow_empty, despite_lock, waiting, common, .. } = flags;
+    let options = PromoteIn { message, again, allow_empty, despite_lock, ..PromoteIn::default() };
+    let prepare = async |source, version, target, if_version| {
+        let source = address(&common, source).await?;
+        let target = address(&common, target).await?;
+        Promotion::prepare(source, version, target, if_version).await.map_err(classify)
     };
-    let body =
-        PromoteIn { version: version.map(|version| version.0), message, again, allow_empty, ..PromoteIn::default() };
-    let promoted = session.promote((&reader, &source), &target, body).await;
-    report_pushed(&session, promoted.map_err(classify)?, &waiting, common.json).await
+
+    let first = prepare(source, flags.version.map(|version| version.0), target, flags.if_version).await?;
+    let mut others = Vec::new();
+    for (target, source) in flags.with {
+        others.push(prepare(source, None, target, None).await?);
+    }
+
+    if flags.dry_run {
+        let mut previews = Vec::new();
+        for promotion in [&first].into_iter().chain(&others) {
+            previews.push(promotion.preview(&options).await.map_err(classify)?);
+        }
+        return print_previews(previews, common.json);
+    }
+    let published =
+        if others.is_empty() { first.publish(&options).await } else { first.publish_set(&others, &options).await };
+    report_pushed(first.session(), published.map_err(classify)?, &waiting, common.json).await
 }
 
 pub(super) async fn diff(Diff { name, from, to, common }: Diff) -> anyhow::Result<()> {
-    let (session, name) = address(&common, name, Access::Existing).await?;
+    let (session, name) = address(&common, name).await?;
     let [from, to] = [from, to].map(|version| version.map(|version| version.0));
     let diff = session.diff(&name, from, to).await.map_err(classify)?;
     let mut out = Output::default();
     let as_patch = !io::stdout().is_terminal();
-    Ok(if common.json { print::json(&diff, &mut out) } else { print_diff(&name, &diff, as_patch, &mut out) }?)
+    Ok(if common.json {
+        print::json(&diff, &mut out)
+    } else {
+        print_diff(&session.client.spell(&name), &diff, as_patch, &mut out)
+    }?)
 }
 
 pub(super) async fn pull(Pull { name, dest, version, common }: Pull) -> anyhow::Result<()> {
-    let (session, name) = address(&common, name, Access::Existing).await?;
+    let (session, name) = address(&common, name).await?;
     let pulled = session.fetch(&name, version.map(|version| version.0), dest, stop_signal()).await;
     let mut out = Output::default();
     Ok(match pulled.map_err(classify)? {
@@ -135,7 +145,9 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     let session = session(&common)?;
     let deployed = session.deployed(all).await?;
     let prefix = prefix.as_deref();
-    if !all {
+    // A user with grants works with other people's artifacts. The JSON of those has other fields, so a script must ask for it.
+    let has_grants = !all && !common.json && !session.client.me().await?.grants.is_empty();
+    if !all && !has_grants {
         match session.list(prefix).await {
             Ok(files) if common.json => {
                 let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();
@@ -147,7 +159,6 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
                 remark(deployed.exceptions(files.iter().map(|file| file.id.as_str())));
                 return Ok(());
             }
-            // The JSON of all owners' files has other fields, so a script must ask for it.
             Err(error) if !common.json && session.client.lacks_user(&error).await => {}
             Err(error) => return Err(error.into()),
         }
@@ -170,7 +181,7 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
 }
 
 pub(super) async fn remove(Remove { name, force, common }: Remove) -> anyhow::Result<()> {
-    let (session, name) = address(&common, name, Access::Delete).await?;
+    let (session, name) = address(&common, name).await?;
     let file = session.remove(&name, force).await.map_err(classify)?;
     let mut out = Output::default();
     Ok(if common.json { print::json(&file, &mut out) } else { print::removed(&file, &mut out) }?)
@@ -192,11 +203,11 @@ pub(super) async fn history(History { name, common }: History) -> anyhow::Result
         if let Some(latest) = versions.first()
             && let Some(version) = session.candidate_version(&latest.file.id).await
         {
-            let [status, diff] = ["status", "diff"].map(|command| Hint::client(command).operand(name.as_str()));
+            let [status, diff] = ["status", "diff"].map(|command| Hint::client(command).operand(name));
             warn!("v{version} is being rolled out in stages; see {status} and {diff}");
         }
         if histories.len() > 1 {
-            writeln!(out, "{}{}:", if index > 0 { "\n" } else { "" }, printable(name.as_str()))?;
+            writeln!(out, "{}{}:", if index > 0 { "\n" } else { "" }, printable(name))?;
         }
         print::versions(versions, &mut out)?;
     }
@@ -225,15 +236,19 @@ pub(super) async fn history(History { name, common }: History) -> anyhow::Result
 }
 
 /// Returns the versions of an artifact or, if there is none with this name, those of each artifact of the service.
-async fn histories(session: &Session, name: Name) -> Result<Vec<(Name, Vec<VersionOut>)>, PublishError> {
-    let unknown = match session.clone().versions(name.clone()).await {
+async fn histories(session: &Session, name: Name) -> Result<Vec<(String, Vec<VersionOut>)>, PublishError> {
+    let (owner, bare) = session.clone().address(name.clone()).await?;
+    let unknown = match owner.versions(&bare).await {
+        Ok(versions) => return Ok(vec![(name.to_string(), versions)]),
+        Err(PublishError::Client(error)) if session.client.lacks_user(&error).await => error.into(),
         Err(error) if error.is_bad_input() => error,
-        found => return Ok(vec![(name, found?)]),
+        Err(error) => return Err(error),
     };
 
     let mut histories = Vec::new();
     for name in session.names_of_service(name.as_str()).await {
-        histories.push((name.clone(), session.clone().versions(name).await?));
+        let (owner, bare) = session.for_owner_of(name.clone());
+        histories.push((name.to_string(), owner.versions(&bare).await?));
     }
     if histories.is_empty() { Err(unknown) } else { Ok(histories) }
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use anyhow::anyhow;
 use grapevine_base::hint::Hint;
 use grapevine_client::publish::{Session, print};
+use grapevine_client::spelling::{assume_reader, spelled};
 use grapevine_client::wait::Wait;
 use grapevine_client::wait::delivery::Delivery;
 use grapevine_client::wait::operation::Followed;
@@ -70,6 +71,9 @@ pub(super) async fn report(
     &WaitFlags { operation: flags, min, accept_legacy }: &WaitFlags,
     json: bool,
 ) -> anyhow::Result<()> {
+    // A name without an owner was the reader's own, but the other members of its set need not be.
+    assume_reader(Some(&published.file.owner_id));
+
     // A host that records no operations may still have begun a rollout.
     let has_sequel = published.operation.is_some() || published.stages.is_some();
     let waits = !flags.detach && (has_sequel || flags.wait.is_some() || min.is_some());
@@ -159,8 +163,12 @@ async fn await_operation(session: &Session, wait: &Wait, published: &PublishOut,
     let ending = (operation.outcome == OperationOutcome::Superseded
         || verdict_in(&verdict) == Some(Verdict::NoMachine))
     .then(|| operations::line(operation, false));
-    let health =
-        followed.out.facts.iter().filter(|it| it.has_trouble()).map(|it| facts::health(&published.file.filename, it));
+    let health = followed
+        .out
+        .facts
+        .iter()
+        .filter(|it| it.has_trouble())
+        .map(|it| facts::health(&spelled(&published.file.owner_id, &published.file.filename), it));
     Findings { verdict, deliveries, remarks: ending.into_iter().chain(health).collect() }
 }
 

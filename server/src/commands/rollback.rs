@@ -4,7 +4,6 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use anyhow::{anyhow, bail};
 use grapevine_client::facts;
-use grapevine_client::publish::owner::Access;
 use grapevine_control::rollout::rollback::Goal;
 use grapevine_control::wire::rollback::RollbackAction;
 
@@ -13,7 +12,7 @@ use crate::commands::connection::{address, classify, remark};
 use crate::commands::publication::{print_unwaited, report};
 
 pub(super) async fn run(Rollback { name, to, from, now, yes, waiting, common }: Rollback) -> anyhow::Result<()> {
-    let (session, name) = address(&common, name, Access::Existing).await?;
+    let (session, name) = address(&common, name).await?;
     let goal = from.or(to.map(|it| Goal::To(it.0))).unwrap_or(Goal::Latest);
     let planned = session.plan_rollback(&name, goal).await.map_err(classify)?;
 
@@ -40,7 +39,7 @@ pub(super) async fn run(Rollback { name, to, from, now, yes, waiting, common }: 
         && let Some(facts) = session.facts(&planned).await.map_err(classify)?
     {
         print_unwaited(published, restored, common.json)?;
-        remark((!common.json).then(|| facts::health(name.as_str(), &facts)));
+        remark((!common.json).then(|| facts::health(&session.client.spell(&name), &facts)));
         return if facts.is_serving() { Ok(()) } else { Err(anyhow!(planned.remedy(&facts))) };
     }
     report(&session, published, restored, &waiting, common.json).await

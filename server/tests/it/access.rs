@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use futures_util::StreamExt as _;
-use grapevine_storage::accounts::{FILE, add_user, create_token, revoke_token};
+use grapevine_storage::accounts::tokens::{TokenTerms, create_token, revoke_token};
+use grapevine_storage::accounts::{FILE, add_user};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::TIMEOUT;
 use reqwest::{Method, StatusCode};
@@ -29,7 +30,7 @@ pub(crate) fn add_user_with_token(dir: &Path, name: &str, role: UserRole) -> Str
     // The first user must be an admin.
     drop(add_user(dir, &"root".parse().unwrap(), UserRole::Admin, false));
     add_user(dir, &name, role, false).unwrap();
-    create_token(dir, &name, false, None, Vec::new()).unwrap()
+    create_token(dir, &name, TokenTerms::default()).unwrap()
 }
 
 /// Returns the secret part of a token, which may itself contain the `_` separator.
@@ -82,7 +83,9 @@ async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
     let behind_proxy = behind_proxy.header("cookie", format!("grapevine={bob}")).send().await.unwrap();
     assert_eq!(behind_proxy.status(), 200);
 
-    let reads = create_token(&app.dir, &"bob".parse().unwrap(), true, None, Vec::new()).unwrap();
+    let reads =
+        create_token(&app.dir, &"bob".parse().unwrap(), TokenTerms { reads_only: true, ..TokenTerms::default() })
+            .unwrap();
     assert_eq!(get(&reads).send().await.unwrap().status(), 200);
     assert_problem(upload(&reads).send().await.unwrap(), 403, "not-allowed").await;
     let log = std::fs::read_to_string(app.dir.join("audit.log")).unwrap();

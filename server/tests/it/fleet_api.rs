@@ -7,7 +7,7 @@ use grapevine_api::limits::Limits;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::readiness::ReadyOut;
-use grapevine_storage::accounts::revoke_token;
+use grapevine_storage::accounts::tokens::revoke_token;
 use grapevine_testbed::fleet::{FailingHook, Fleet};
 use grapevine_testbed::process::Process;
 use grapevine_testbed::rabbit::{Access, SharedRabbit};

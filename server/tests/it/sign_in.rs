@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use grapevine_storage::accounts::{create_token, revoke_token, sessions};
+use grapevine_storage::accounts::sessions;
+use grapevine_storage::accounts::tokens::{TokenTerms, create_token, revoke_token};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::wait::TIMEOUT;
@@ -46,7 +47,12 @@ async fn curl(jar: &Path, url: String, token: Option<&str>) -> u16 {
 async fn session_has_its_tokens_permissions_but_is_not_a_token() {
     let app = App::start().await;
     add_user_with_token(&app.dir, "ann", UserRole::Admin);
-    let cookie = sign_in(&app, &create_token(&app.dir, &"ann".parse().unwrap(), true, None, Vec::new()).unwrap()).await;
+    let cookie = sign_in(
+        &app,
+        &create_token(&app.dir, &"ann".parse().unwrap(), TokenTerms { reads_only: true, ..TokenTerms::default() })
+            .unwrap(),
+    )
+    .await;
     assert_eq!(get(&app, "/users", &cookie).await.status(), 200);
     let write = app.request(Method::POST, "/peers").header("cookie", &cookie);
     assert_problem(write.send().await.unwrap(), 403, "not-allowed").await;

@@ -10,6 +10,7 @@ pub mod facts;
 pub mod fleet_preview;
 pub mod halt;
 pub mod known;
+pub mod lock;
 pub mod machine;
 mod mark;
 pub mod notification;

@@ -15,7 +15,7 @@ use crate::ids::UserId;
 pub enum UserRole {
     /// Full access, including acting as any other user.
     Admin,
-    /// Can manage their own files, read files shared with them, and see events for both.
+    /// Can manage their own files, read files shared with them, use their grants, and see events for all of those.
     User,
     /// Can observe server activity but cannot make changes.
     Viewer,
@@ -47,6 +47,61 @@ impl FromStr for UserRole {
     }
 }
 
+/// What a user may do with an artifact. Each right includes the earlier ones.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Right {
+    /// Read its status and history.
+    #[default]
+    See,
+    /// Restart, roll back, pause, resume, abort, lock and unlock.
+    Operate,
+    /// Download, compare, push and promote.
+    Publish,
+    /// Change its policy and its readers, share it and delete it. Only owners and admins have this right.
+    Own,
+}
+
+impl Right {
+    /// The rights that an admin can grant.
+    pub const GRANTABLE: [Self; 2] = [Self::Operate, Self::Publish];
+}
+
+impl fmt::Display for Right {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::See => "see",
+            Self::Operate => "operate",
+            Self::Publish => "publish",
+            Self::Own => "own",
+        })
+    }
+}
+
+impl FromStr for Right {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::GRANTABLE.into_iter().find(|right| right.to_string() == text).ok_or("expected operate or publish")
+    }
+}
+
+/// A user's right on other people's artifacts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Grant {
+    /// `operate` or `publish`.
+    pub right: Right,
+    /// `OWNER/NAME`, in which the name may have wildcards, such as `ci/prod/*`.
+    pub pattern: String,
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.right, self.pattern)
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Accounts {
     pub users: BTreeMap<UserId, UserRole>,
@@ -55,6 +110,9 @@ pub struct Accounts {
     /// The names of removed users, which still own their files and shares.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub removed: BTreeSet<UserId>,
+    /// A user has at most one grant for each pattern.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub grants: BTreeMap<UserId, Vec<Grant>>,
 }
 
 /// The stored record of a browser sign-in. The session ID itself is never stored.
@@ -80,6 +138,8 @@ pub struct Token {
     pub expires_ms: Option<u64>,
     /// Time of last use, accurate to a minute.
     pub used_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
 }
 
 /// A user, as returned by `GET /users`.
@@ -88,6 +148,17 @@ pub struct UserOut {
     /// User name.
     pub name: String,
     /// The user's role.
+    pub role: UserRole,
+    /// The user's rights on other people's artifacts. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<Grant>,
+}
+
+/// Body of `PATCH /users/{name}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RoleIn {
+    /// The new role.
     pub role: UserRole,
 }
 

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::wire::accounts::UserRole;
+use crate::wire::accounts::{Grant, UserRole};
 
 /// The caller's identity and the server's cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -29,6 +29,9 @@ pub struct IdentityOut {
     /// Whether the token is limited to some names. Omitted if it is not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub scoped: bool,
+    /// The rights that the caller has on other people's artifacts. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<Grant>,
     /// Whether the server runs the demonstration of `--demo`. Omitted if it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub demo: bool,
@@ -38,7 +41,7 @@ pub struct IdentityOut {
 }
 
 /// Body of `POST /tokens`.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = TokenIn)]
 pub struct ScopedTokenIn {
@@ -54,6 +57,9 @@ pub struct ScopedTokenIn {
     /// Patterns, such as `web/*`, of the only names that the token reaches. Must not be empty if it is given.
     #[serde(default)]
     pub names: Option<Vec<String>>,
+    /// What the token is for, such as `Bob's laptop`. One line of at most 200 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
 }
 
 /// An API token, as returned by `GET /tokens`. Times are in RFC 3339 format.
@@ -74,4 +80,7 @@ pub struct ScopedTokenOut {
     pub used_at: Option<String>,
     /// Patterns of the only names that the token reaches, or `null` if it is not limited.
     pub names: Option<Vec<String>>,
+    /// What the token is for. Omitted if its creator has not said so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
 }

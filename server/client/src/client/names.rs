@@ -77,7 +77,7 @@ impl Client {
         Self { user, ..self.clone() }
     }
 
-    pub(crate) async fn me(&self) -> Result<IdentityOut, ClientError> {
+    pub async fn me(&self) -> Result<IdentityOut, ClientError> {
         self.fetch(Method::GET, "/me", REQUEST_TIMEOUT).await?.json()
     }
 
@@ -137,12 +137,27 @@ impl Client {
     }
 
     pub(crate) async fn publish_set(&self, set: &SetIn) -> Result<PublishOut, ClientError> {
-        self.commit(|| self.request(Method::POST, "/sets").json(set), STALL_TIMEOUT).await
+        self.commit(|| self.request(Method::POST, "/sets").json(set), CONTENT_TIMEOUT).await
     }
 
-    pub(crate) async fn promote(&self, source: &str, body: &PromoteIn) -> Result<PublishOut, ClientError> {
-        let path = format!("/files/{}/promote", percent_encode(source));
-        self.commit(|| self.request(Method::POST, &path).json(body), CONTENT_TIMEOUT).await
+    pub(crate) async fn promote(
+        &self,
+        source: &str,
+        body: &PromoteIn,
+        if_version: Option<u64>,
+    ) -> Result<PublishOut, ClientError> {
+        self.commit(|| expecting(self.promotion(source, body), if_version), CONTENT_TIMEOUT).await
+    }
+
+    pub(crate) async fn preview_promotion(&self, source: &str, body: PromoteIn) -> Result<DiffOut, ClientError> {
+        let body = PromoteIn { dry_run: true, ..body };
+        // A dry run changes nothing, and the key only marks it as safe to repeat.
+        let key = new_commit_id()?;
+        self.send(|| self.promotion(source, &body).header(IDEMPOTENCY_KEY, &key), CONTENT_TIMEOUT).await?.json()
+    }
+
+    fn promotion(&self, source: &str, body: &PromoteIn) -> RequestBuilder {
+        self.request(Method::POST, &format!("/files/{}/promote", percent_encode(source))).json(body)
     }
 
     /// Publishes stored content at most once. All attempts have one key, under which the server remembers the outcome.
@@ -261,12 +276,9 @@ impl Client {
         let message = parameter("message", push.message.as_ref());
         let readers = parameter("readers", push.readers.as_ref());
         let again = parameter("again", push.again.then_some(true));
-        let request = self.request(method, &format!("{path}{now}{again}{message}{readers}"));
-        match push.if_version {
-            None => request,
-            Some(0) => request.header(IF_NONE_MATCH, "*"),
-            Some(version) => request.header(IF_MATCH, format!("\"{version}\"")),
-        }
+        let despite_lock = parameter("despite_lock", push.despite_lock.then_some(true));
+        let path = format!("{path}{now}{again}{despite_lock}{message}{readers}");
+        expecting(self.request(method, &path), push.if_version)
     }
 
     /// Returns the chunks that a delta upload to `name` may refer to.
@@ -302,6 +314,15 @@ impl Client {
         let chunk = timeout(STALL_TIMEOUT, response.chunk()).await;
         let chunk = chunk.map_err(|_elapsed| ClientError::Timeout(STALL_TIMEOUT))?;
         chunk.map_err(|error| ClientError::from_transport(&error, &self.endpoint))
+    }
+}
+
+/// Adds the precondition that `version` is the latest or, if it is 0, that the name does not exist.
+fn expecting(request: RequestBuilder, version: Option<u64>) -> RequestBuilder {
+    match version {
+        None => request,
+        Some(0) => request.header(IF_NONE_MATCH, "*"),
+        Some(version) => request.header(IF_MATCH, format!("\"{version}\"")),
     }
 }
 

@@ -2,16 +2,15 @@
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
+use grapevine_control::wire::lock::{LockIn, LockOut};
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesOut;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
-use shared::ids::UserId;
-use shared::wire::accounts::UserOut;
 use shared::wire::labels::Labels;
 
-use crate::client::names::encode;
+use crate::client::names::{STALL_TIMEOUT, encode};
 use crate::client::routes::percent_encode;
 use crate::client::{Client, REQUEST_TIMEOUT};
 use crate::error::ClientError;
@@ -33,9 +32,14 @@ impl Client {
         self.fetch(Method::DELETE, &policy_path(name), REQUEST_TIMEOUT).await.map(drop)
     }
 
-    pub(crate) async fn has_user(&self, user: &UserId) -> Result<bool, ClientError> {
-        let users: Vec<UserOut> = self.fetch(Method::GET, "/users", REQUEST_TIMEOUT).await?.json()?;
-        Ok(users.iter().any(|known| known.name == user.as_str()))
+    /// With `lock`, locks the artifact, and otherwise unlocks it.
+    pub(crate) async fn set_lock(&self, name: &Name, lock: Option<&LockIn>) -> Result<LockOut, ClientError> {
+        let path = format!("/locks/{}", encode(name));
+        let request = || match lock {
+            Some(lock) => self.request(Method::PUT, &path).json(lock),
+            None => self.request(Method::DELETE, &path),
+        };
+        self.send(request, STALL_TIMEOUT).await?.json()
     }
 
     pub(crate) async fn stages(&self, id: &str) -> Result<Option<StagesOut>, ClientError> {

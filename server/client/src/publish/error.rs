@@ -28,7 +28,10 @@ impl PublishError {
     /// Returns whether the user's input caused the error, so that repeating the command would not help.
     pub fn is_bad_input(&self) -> bool {
         match self {
-            Self::Source(_) | Self::Refused(_) | Self::Local(TreeError::Directory(_)) => true,
+            Self::Source(_)
+            | Self::Refused(_)
+            | Self::Client(ClientError::Unresolved(_))
+            | Self::Local(TreeError::Directory(_)) => true,
             Self::Client(ClientError::Rejected { status, .. }) => matches!(status.as_u16(), 409 | 413 | 422),
             Self::Client(_) | Self::Local(_) | Self::Corrupted | Self::Task(_) => false,
         }

@@ -1,166 +1,106 @@
-//! Decides whether a name such as `ci/site` is the user's own, or means the name `site` of the owner `ci`.
+//! Decides whose artifact a name means.
+//!
+//! `A/B` is the artifact `B` of the user `A` if that exists or a machine deploys it, and otherwise the user's own artifact `A/B`.
 
 use std::collections::BTreeSet;
 
+use futures_util::try_join;
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
-use grapevine_control::publish_rules::addresses_owner;
 use shared::wire::accounts::UserRole;
 
 use crate::error::ClientError;
+use crate::publish::Session;
 use crate::publish::error::PublishError;
-use crate::publish::{Session, warn};
+use crate::spelling::ambiguous;
 
 /// Number of other owners that a message lists.
 const MAX_SUGGESTIONS: usize = 3;
 
-/// The kind of access that a command needs to a name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Access {
-    /// Publishes it, and creates it if necessary.
-    Publish,
-    /// Needs it to exist.
-    Existing,
-    /// Deletes it. Repeating that must not delete the name without the owner too.
-    Delete,
-    /// Reads or sets its policy, which may precede its first version.
-    Policy,
-}
-
 impl Session {
-    /// Returns the session and the name with which to address `name`. A name of the user's own takes precedence.
-    /// Otherwise `OWNER/NAME` yields a session that acts for the owner, if the user is an admin or there is no user.
+    /// Returns a session that acts for the owner of the artifact that `name` means, and its name without the owner.
     ///
     /// # Errors
-    /// Fails if a request fails, or the name includes an owner that the user must omit or cannot address.
-    pub async fn address(self, name: Name, access: Access) -> Result<(Self, Name), PublishError> {
-        let Ok(qualified) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
-        let owner = Self { client: self.client.acting_for(Some(qualified.owner.clone())) };
-        match self.client.named(&name).await {
-            Ok(Some(_)) => return Ok((self, name)),
-            Ok(None) => {}
-            Err(error) if self.client.lacks_user(&error).await => return owner.require(qualified, access).await,
-            Err(error) => return Err(error.into()),
-        }
-
-        let anonymous = self.client.acting_for(None);
-        let me = anonymous.me().await?;
-        let actor = me.user.and_then(|user| user.parse().ok());
-        let Some(user) = self.client.user().or(actor.as_ref()).cloned() else { return Ok((self, name)) };
-        let is_own = qualified.owner == user;
-        // `--user` has already chosen the owner, unless it repeats the token's user.
-        let is_admin = me.role == UserRole::Admin && actor.as_ref() == Some(&user);
-        let may_look = is_own || is_admin || !me.authenticated;
-        let literal = QualifiedName { owner: user, name: name.clone() };
-        // Nothing but the list of users tells an admin's new name from another owner's.
-        let is_users = access == Access::Policy && is_admin && anonymous.has_user(&qualified.owner).await?;
-        if !may_look || !(is_users || owner.knows(&qualified, access).await?) || self.knows(&literal, access).await? {
+    /// Fails if a request fails, or the name means two artifacts.
+    pub async fn address(self, name: Name) -> Result<(Self, Name), PublishError> {
+        let Ok(theirs) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
+        if !self.knows(&theirs).await? {
             return Ok((self, name));
         }
-        let QualifiedName { owner: user, name: bare } = qualified;
-        match access {
-            Access::Publish if is_own => Err(PublishError::Refused(format!(
-                "{name} would be published as {literal}, not as {name}; omit the owner: --name {bare}"
-            ))),
-            // Notifications and `ls --all` spell names like that.
-            Access::Existing | Access::Policy if is_own => Ok((owner, bare)),
-            _ if is_admin => {
-                if !is_own {
-                    warn(&format!("acting for the user {user}, who owns the name {bare}"));
-                }
-                Ok((owner, bare))
-            }
-            Access::Publish => Err(PublishError::Refused(format!(
-                "{name} is an artifact of the user {user}; to update it, pass --user {user} --name {bare}"
-            ))),
-            Access::Existing | Access::Delete | Access::Policy => {
-                let remedy = if is_own { "omit the owner".to_owned() } else { format!("pass --user {user}") };
-                Err(PublishError::Refused(format!("you have no file named {name}; {remedy} and use the name {bare}")))
-            }
+
+        if let Some(user) = self.client.reader().await?
+            && self.knows(&QualifiedName { owner: user.clone(), name }).await?
+        {
+            return Err(ambiguous(&theirs, &user).into());
         }
+        Ok(self.for_owner_of(theirs))
     }
 
-    /// Addresses a known name of this session's user. Otherwise, pushing `web/nginx` without `--user` would invent the
-    /// user `web`.
-    async fn require(self, name: QualifiedName, access: Access) -> Result<(Self, Name), PublishError> {
-        if self.knows(&name, access).await? {
-            return Ok((self, name.name));
-        }
-        Err(PublishError::Refused(format!(
-            "the user {} has no name {}; pass the owner as --user, or list names with {}",
-            name.owner,
-            name.name,
-            Hint::client("ls")
-        )))
+    /// Like [`Self::address`], for an `OWNER/NAME` that the server has sent.
+    pub fn for_owner_of(&self, QualifiedName { owner, name }: QualifiedName) -> (Self, Name) {
+        (Self { client: self.client.acting_for(Some(owner)) }, name)
     }
 
-    /// Returns a session that acts for the only owner who has published `name` or for whom machines deploy it, if an
-    /// admin has named no owner.
-    ///
-    /// # Errors
-    /// Fails if a request fails, or the name has several owners.
-    pub async fn find_owner(self, name: &Name) -> Result<Self, PublishError> {
-        if self.client.user().is_some() || self.file(name).await?.is_some() {
-            return Ok(self);
+    /// Returns whether the user may see an artifact that exists, or that a machine deploys.
+    async fn knows(&self, name: &QualifiedName) -> Result<bool, ClientError> {
+        let client = self.client.acting_for(Some(name.owner.clone()));
+        let (latest, is_deployed) = try_join!(client.named(&name.name), client.is_deployed(name))?;
+        Ok(is_deployed || latest.is_some_and(|latest| latest.owner_id == name.owner.as_str()))
+    }
+
+    /// Stops a user from beginning an artifact `name` if they probably mean another owner's, which they have a right on. No
+    /// machine would notice the new one. `--user` confirms it.
+    pub async fn refuse_namesake(&self, name: &Name) -> Result<(), PublishError> {
+        if self.client.user().is_some() {
+            return Ok(());
         }
         let me = self.client.me().await?;
-        if !me.authenticated || me.role != UserRole::Admin {
-            return Ok(self);
+        let Some(user) = me.user else { return Ok(()) };
+        let is_admin = me.role == UserRole::Admin;
+        if !is_admin && me.grants.is_empty() {
+            return Ok(());
         }
-        let files = self.client.deliveries(Some(name.as_str())).await?;
+
+        // The machines show a user only the deployments that they have a right on, whereas a file may merely be shared.
         let machines = self.client.roster().await?;
         let deployed = machines.iter().flat_map(|it| &it.deployments).filter_map(|it| it.name.parse().ok());
-        let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.owner);
-        let owners: BTreeSet<_> = files.iter().filter_map(|file| file.owner_id.parse().ok()).chain(deployed).collect();
-        match Vec::from_iter(owners).as_slice() {
-            [] => Ok(self),
-            [owner] if me.user.as_deref() == Some(owner.as_str()) => Ok(self),
-            [owner] => {
-                warn(&format!("acting for the user {owner}, who owns the name {name}"));
-                Ok(Self { client: self.client.acting_for(Some(owner.clone())) })
-            }
-            several => {
-                let names: Vec<_> =
-                    several.iter().take(MAX_SUGGESTIONS).map(|owner| format!("{owner}/{name}")).collect();
-                Err(PublishError::Refused(format!("several users have the name {name}; use {}", names.join(" or "))))
-            }
+        let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.to_string());
+        let mut namesakes: BTreeSet<_> = deployed.collect();
+        if is_admin {
+            namesakes.extend(self.namesakes(name).await?);
         }
-    }
 
-    /// Stops an admin from creating `name` if they probably mean another owner's. An admin can address that one, and
-    /// no machine would notice the new one. `--user` with the admin's own name confirms it.
-    pub(super) async fn refuse_second_name(&self, name: &Name) -> Result<(), PublishError> {
-        let anonymous = self.client.acting_for(None);
-        let me = anonymous.me().await?;
-        let Some(admin) = me.user.and_then(|user| user.parse().ok()) else { return Ok(()) };
-        if !me.authenticated || me.role != UserRole::Admin || self.client.user().is_some_and(|user| *user != admin) {
-            return Ok(());
-        }
-        let files = anonymous.deliveries(Some(name.as_str())).await?;
-        let others: BTreeSet<_> = files.iter().map(|file| format!("{}/{name}", file.owner_id)).collect();
-        let own = QualifiedName { owner: admin, name: name.clone() };
-        if others.is_empty() || self.client.is_deployed(&own).await? {
-            return Ok(());
-        }
-        let others = others.into_iter().take(MAX_SUGGESTIONS).collect::<Vec<_>>().join(" or ");
-        if self.client.user().is_some() {
-            warn(&format!("publishing {own}; to update the existing name instead, publish to {others}"));
+        let own = format!("{user}/{name}");
+        if namesakes.is_empty() || namesakes.contains(&own) {
             return Ok(());
         }
         Err(PublishError::Refused(format!(
-            "{name} would be a new name, {own}; publish to {others} instead, or pass --user {} to create it",
-            own.owner
+            "{name} would be a new name, {own}; write {} instead, or pass --user {user} to create it",
+            suggest(namesakes)
         )))
     }
 
-    /// Returns whether `name`, whose owner this session acts for, exists or, if it need not, is deployed.
-    async fn knows(&self, name: &QualifiedName, access: Access) -> Result<bool, ClientError> {
-        let exists = self.client.named(&name.name).await?.is_some();
-        let is_deployed = async { self.client.is_deployed(name).await };
-        if matches!(access, Access::Existing | Access::Delete) {
-            Ok(exists)
+    /// Explains that the user has no artifact `name`.
+    pub(crate) async fn unknown(&self, name: &Name) -> PublishError {
+        let spelled = self.client.spell(name);
+        let namesakes = self.namesakes(name).await.unwrap_or_default();
+        PublishError::Refused(if spelled != name.as_str() {
+            format!("{spelled} has no version")
+        } else if namesakes.is_empty() {
+            let others = if spelled.contains('/') { ", and no right on such a file of another user" } else { "" };
+            format!("you have no file named {name}{others}; list names with {}", Hint::client("ls"))
         } else {
-            addresses_owner(exists, is_deployed).await
-        }
+            format!("you have no file named {name}; did you mean {}?", suggest(namesakes))
+        })
     }
+
+    /// Returns the visible artifacts of any owner that have this name.
+    async fn namesakes(&self, name: &Name) -> Result<BTreeSet<String>, ClientError> {
+        let files = self.client.deliveries(Some(name.as_str())).await?;
+        Ok(files.iter().map(|file| format!("{}/{name}", file.owner_id)).collect())
+    }
+}
+
+fn suggest(names: BTreeSet<String>) -> String {
+    names.into_iter().take(MAX_SUGGESTIONS).collect::<Vec<_>>().join(" or ")
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause};
 use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
+use grapevine_control::wire::lock::LockOut;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::Note;
 use shared::format::{bytes, natural, printable};
@@ -15,6 +16,7 @@ use shared::wire::rest::FileOut;
 use crate::deployed::Deployed;
 use crate::duplicates::Duplicates;
 use crate::report;
+use crate::spelling::spelled;
 pub use crate::terminal::print_json as json;
 use crate::terminal::{align, shorten, whole_seconds};
 
@@ -38,7 +40,7 @@ pub fn publication(
                 out,
                 "{}: published the content that belongs with {} v{version}",
                 label(&other.file),
-                printable(&file.filename)
+                printable(&spelled(&file.owner_id, &file.filename))
             )
         }
         Some(_) | None => publication(other, None, out),
@@ -63,6 +65,17 @@ pub fn pulled(file: &FileOut, path: &Path, out: &mut impl Write) -> io::Result<(
 
 pub fn removed(file: &FileOut, out: &mut impl Write) -> io::Result<()> {
     writeln!(out, "{}: deleted; machines that deploy it keep their live release", label(file))
+}
+
+/// Says what a request to lock or unlock an artifact has done.
+pub fn lock(name: &str, LockOut { lock, operation, .. }: &LockOut, out: &mut impl Write) -> io::Result<()> {
+    let state = match (lock, operation) {
+        (Some(lock), Some(_)) => lock.describe(),
+        (Some(lock), None) => format!("already {}", lock.describe()),
+        (None, Some(_)) => "unlocked".to_owned(),
+        (None, None) => "not locked".to_owned(),
+    };
+    writeln!(out, "{}: {state}", printable(name))
 }
 
 /// Lists the files of one owner.
@@ -148,7 +161,7 @@ fn table<const N: usize>(
 }
 
 fn label(file: &FileOut) -> String {
-    format!("{} v{}", printable(&file.filename), file.version)
+    format!("{} v{}", printable(&spelled(&file.owner_id, &file.filename)), file.version)
 }
 
 fn kind(file: &FileOut) -> &'static str {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
-use grapevine_control::publish_rules::{former_readers_warning, has_stray_spaces, kind_change, no_readers_warning};
+use grapevine_control::publish_rules::{former_readers_warning, kind_change, no_readers_warning};
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_control::wire::set::{MAX_MEMBERS, MemberIn, SetIn};
@@ -21,7 +21,6 @@ use reqwest::StatusCode;
 use serde::de::DeserializeOwned;
 use shared::format::bytes;
 use shared::ids::ContentHash;
-use shared::wire::rest::FileOut;
 use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
@@ -36,6 +35,7 @@ use crate::publish::cache::Cache;
 use crate::publish::delta::Delta;
 use crate::publish::error::PublishError;
 use crate::publish::fallback::Fallback;
+use crate::publish::target::Target;
 use crate::publish::{Session, warn};
 use crate::push_request::PushRequest;
 use crate::retry::Retry;
@@ -54,10 +54,8 @@ const MIN_COPY_BYTES_PER_S: u64 = 20 << 20;
 /// A scanned source that may be published.
 pub(super) struct Prepared {
     pub(super) request: PushRequest,
-    pub(super) name: Name,
+    pub(super) target: Target,
     pub(super) source: Arc<Source>,
-    /// The name's latest version.
-    pub(super) before: Option<FileOut>,
     pub(super) cache: Option<Cache>,
     /// The copy of a stream.
     pub(super) spooled: Option<NamedTempFile>,
@@ -80,7 +78,7 @@ impl Session {
     pub async fn publish(&self, request: PushRequest) -> Result<PublishOut, PublishError> {
         let prepared = self.prepare(request).await?;
         let readers = prepared.request.readers.as_ref();
-        let former_readers = match &prepared.before {
+        let former_readers = match &prepared.target.before {
             Some(before) if readers.is_some() => self.client.readers(&before.id).await?,
             _ => None,
         };
@@ -96,11 +94,7 @@ impl Session {
                 Ok(published)
             }
             Ok(_) => Err(PublishError::Corrupted),
-            Err(PublishError::Client(ClientError::Rejected { status: StatusCode::PRECONDITION_FAILED, .. })) => {
-                let latest = self.client.named(&prepared.name).await?;
-                Err(unexpected_version(&prepared, latest.map_or(0, |latest| latest.version)))
-            }
-            Err(error) => Err(error),
+            Err(error) => Err(prepared.target.explain(error).await),
         }
     }
 
@@ -115,21 +109,22 @@ impl Session {
             message: first.message.clone(),
             now: first.is_immediate,
             again: first.again,
+            allow_empty: false,
             allow_kind_change: first.allow_kind_change,
+            despite_lock: first.despite_lock,
         };
-        let mut scanned: Vec<(Self, Prepared)> = Vec::new();
+        let mut scanned = Vec::new();
         for (session, request) in [(self.clone(), first)].into_iter().chain(others) {
-            let prepared = session.prepare(request).await?;
-            check_member(&prepared, scanned.iter().map(|(_, earlier)| earlier))?;
-            scanned.push((session, prepared));
+            scanned.push(session.prepare(request).await?);
         }
+        Target::check_set(scanned.iter().map(|it| &it.target))?;
 
         // Uploads can outlast the time for retries, so this counts attempts. A rival replaces each member at most once.
         let mut repeats_left = MAX_MEMBERS;
         loop {
             set.members.clear();
-            for (session, prepared) in &scanned {
-                set.members.push(session.upload_member(prepared).await?);
+            for prepared in &scanned {
+                set.members.push(prepared.target.session.upload_member(prepared).await?);
             }
 
             match self.client.publish_set(&set).await {
@@ -147,22 +142,19 @@ impl Session {
 
     async fn upload_member(&self, prepared: &Prepared) -> Result<MemberIn, PublishError> {
         let (member, hash): (MemberIn, _) = self.send(prepared, Purpose::Set).await?;
-        if hash.is_some_and(|it| it.to_string() != member.content_hash) {
+        if hash.is_some_and(|it| Some(it.to_string()) != member.content_hash) {
             return Err(PublishError::Corrupted);
         }
         Ok(MemberIn { if_version: prepared.request.if_version, ..member })
     }
 
     /// Uploads the source, and returns its differences from the latest version instead of publishing it.
-    pub async fn preview(&self, request: PushRequest) -> Result<(Name, DiffOut), PublishError> {
+    pub async fn preview(&self, request: PushRequest) -> Result<(String, DiffOut), PublishError> {
         let prepared = self.prepare(request).await?;
-        let latest = prepared.before.as_ref().map_or(0, |latest| latest.version);
-        if prepared.request.if_version.is_some_and(|expected| expected != latest) {
-            return Err(unexpected_version(&prepared, latest));
-        }
+        prepared.target.check_version()?;
         let (diff, _hash) = self.send(&prepared, Purpose::DryRun).await?;
         self.warn_without_readers(&prepared).await;
-        Ok((prepared.name, diff))
+        Ok((prepared.target.spelled(), diff))
     }
 
     async fn warn_without_readers(&self, prepared: &Prepared) {
@@ -178,20 +170,17 @@ impl Session {
         let name = request.name.clone().map_or_else(|| default_name(&request.path), Ok)?;
         let scanned = request.clone();
         let (source, spooled) = spawn_blocking(move || scan(scanned)).await??;
-        // This also reports a wrong URL or token before the upload.
-        let before = self.client.named(&name).await?;
-        match &before {
-            Some(_) if request.allow_kind_change => {}
-            Some(before) => refuse_kind_change(before, &source)?,
-            None if request.name.is_some() && has_stray_spaces(name.as_str()) => {
-                return Err(PublishError::Refused(format!("the name \"{name}\" has stray spaces; remove them")));
-            }
-            None => self.refuse_second_name(&name).await?,
+        let target = Target::find(self.clone(), name, request.if_version).await?;
+        if request.name.is_some() {
+            target.refuse_stray_spaces()?;
+        }
+        if !request.allow_kind_change {
+            refuse_kind_change(&target, &source)?;
         }
 
         let is_cached = spooled.is_none() && source.size_bytes() >= MIN_DELTA_BYTES;
         let cache = if is_cached { Cache::of(source.contents().root()) } else { None };
-        let prepared = Prepared { request, name, source, before, cache, spooled };
+        let prepared = Prepared { request, target, source, cache, spooled };
         self.screen(&prepared).await?;
 
         if prepared.source.omits_git() {
@@ -228,7 +217,7 @@ impl Session {
         prepared: &Prepared,
         purpose: Purpose<'_>,
     ) -> Result<(T, Option<ContentHash>), PublishError> {
-        let Prepared { name, source, .. } = prepared;
+        let Prepared { target: Target { name, .. }, source, .. } = prepared;
         let mut retry = self.client.retry();
         let mut most_known = 0;
         let mut fallback = Fallback::default();
@@ -292,7 +281,10 @@ impl Session {
     }
 
     /// Fails if the server would refuse the push.
-    async fn check(&self, Prepared { request, name, source, .. }: &Prepared) -> Result<(), PublishError> {
+    async fn check(
+        &self,
+        Prepared { request, target: Target { name, .. }, source, .. }: &Prepared,
+    ) -> Result<(), PublishError> {
         let check = async |hash| self.client.check(name, request, hash).await;
         match check(None).await {
             // The name or its open rollout may already have the content, which only reading all of it can show.
@@ -305,7 +297,7 @@ impl Session {
 
     async fn upload<T: DeserializeOwned>(
         &self,
-        Prepared { request, name, source, .. }: &Prepared,
+        Prepared { request, target: Target { name, .. }, source, .. }: &Prepared,
         purpose: Purpose<'_>,
         delta: Option<Delta>,
     ) -> Result<(Result<T, ClientError>, Sent), PublishError> {
@@ -344,22 +336,9 @@ async fn timed<T>(shortest: &mut Duration, request: impl Future<Output = T>) -> 
     result
 }
 
-/// Refuses a member of a set before anything is uploaded.
-fn check_member<'a>(member: &Prepared, earlier: impl Iterator<Item = &'a Prepared>) -> Result<(), PublishError> {
-    let problem = match &member.before {
-        None => "has no version to revert to, so it cannot be part of a set; check the name, or push it alone first",
-        Some(own) if earlier.flat_map(|it| &it.before).any(|other| other.id == own.id) => "is given twice",
-        Some(own) if member.request.if_version.is_some_and(|it| it != own.version) => {
-            return Err(unexpected_version(member, own.version));
-        }
-        Some(_) => return Ok(()),
-    };
-    Err(PublishError::Refused(format!("{} {problem}", member.name)))
-}
-
 /// Runs before the request, because hashing a large source takes longer than a server waits for a body.
 async fn plan_delta(client: &Client, prepared: &Prepared, known: KnownChunks) -> Result<Delta, PublishError> {
-    let target = (client.clone(), prepared.name.clone());
+    let target = (client.clone(), prepared.target.name.clone());
     let source = Arc::clone(&prepared.source);
     let cache = prepared.cache.clone();
     let is_rescan = prepared.request.is_rescan;
@@ -371,17 +350,6 @@ async fn plan_delta(client: &Client, prepared: &Prepared, known: KnownChunks) ->
 async fn hash_source(source: &Arc<Source>) -> Result<ContentHash, PublishError> {
     let source = Arc::clone(source);
     spawn_blocking(move || body::hash(&source)).await?.map_err(PublishError::Source)
-}
-
-/// `latest` is 0 if the name does not exist.
-fn unexpected_version(Prepared { name, request, .. }: &Prepared, latest: u64) -> PublishError {
-    let problem = match request.if_version.unwrap_or_default() {
-        expected if expected == latest => "has an open staged rollout of other content".to_owned(),
-        expected if latest == 0 => format!("does not exist, but v{expected} was expected"),
-        0 => format!("already exists, at v{latest}"),
-        expected => format!("is at v{latest}, not v{expected}"),
-    };
-    PublishError::Refused(format!("{name} {problem}; nothing was published"))
 }
 
 /// Small content is sent as it is, which needs no report.
@@ -398,9 +366,10 @@ fn describe_sent(sent_bytes: u64, size_bytes: u64) -> String {
     format!("uploaded {} of {}{repeats}", bytes(sent_bytes), bytes(size_bytes))
 }
 
-fn refuse_kind_change(latest: &FileOut, source: &Source) -> Result<(), PublishError> {
-    let Some((old, new)) = kind_change(latest, source.is_directory()) else { return Ok(()) };
-    let name = &latest.filename;
+fn refuse_kind_change(target: &Target, source: &Source) -> Result<(), PublishError> {
+    let change = target.before.as_ref().and_then(|latest| kind_change(latest, source.is_directory()));
+    let Some((old, new)) = change else { return Ok(()) };
+    let name = target.spelled();
     let archive = if old == "directory" { ". An archive is not unpacked, so push the directory itself" } else { "" };
     Err(PublishError::Refused(format!(
         "{name} is a {old}; pass --allow-kind-change to replace it with a {new}{archive}"

@@ -1,4 +1,4 @@
-//! `history`, `diff`, `promote` and `ls --all`.
+//! `history`, `diff` and `ls --all`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Write};
@@ -8,9 +8,8 @@ use grapevine_base::names::{Name, QualifiedName};
 use grapevine_base::unicode::{fold, nfc};
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::deploy_status::VersionOut;
-use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::release_status::page_of;
-use grapevine_control::wire::releases::{DiffOut, PromoteIn};
+use grapevine_control::wire::releases::DiffOut;
 use shared::format::printable;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::rest::FileOut;
@@ -20,26 +19,16 @@ use crate::client::routes::RolloutQuery;
 use crate::deployed::Deployed;
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
-use crate::publish::owner::Access;
 use crate::publish::{Session, fleet_preview, patch};
 
 impl Session {
-    /// Returns the versions of `name`, newest first. Admins and viewers can give any `OWNER/NAME`.
-    pub async fn versions(self, name: Name) -> Result<Vec<VersionOut>, PublishError> {
-        let (session, name) = self.address(name, Access::Existing).await?;
-        let id = match (session.latest(&name).await, name.as_str().parse::<QualifiedName>()) {
-            (Err(unknown @ PublishError::Refused(_)), Ok(qualified)) => {
-                let files = session.client.deliveries(Some(qualified.name.as_str()));
-                // The name refers to the oldest of them.
-                files.await?.into_iter().rfind(|file| file.owner_id == qualified.owner.as_str()).ok_or(unknown)?.id
-            }
-            (latest, _) => latest?.id,
-        };
-        Ok(session.client.versions(&id, usize::MAX).await?)
+    /// Returns the versions of `name`, newest first.
+    pub async fn versions(&self, name: &Name) -> Result<Vec<VersionOut>, PublishError> {
+        Ok(self.client.versions(&self.latest(name).await?.id, usize::MAX).await?)
     }
 
-    /// Returns the published names of a service, each as `OWNER/NAME`. It has none if there is no such service.
-    pub async fn names_of_service(&self, service: &str) -> Vec<Name> {
+    /// Returns the published names of a service. It has none if there is no such service.
+    pub async fn names_of_service(&self, service: &str) -> Vec<QualifiedName> {
         let names = self.client.once().service(service).await.map_or_default(|service| service.names);
         names.into_iter().filter(|it| it.id.is_some()).filter_map(|it| it.name.parse().ok()).collect()
     }
@@ -84,9 +73,11 @@ impl Session {
     pub async fn diff(&self, name: &Name, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, PublishError> {
         let latest = self.latest(name).await?;
         match self.client.diff(&latest.id, from, to).await {
-            Err(error) if error.is_not_found() => {
-                Err(PublishError::Refused(format!("{name} has no such version; see {}", self.history_hint(name))))
-            }
+            Err(error) if error.is_not_found() => Err(PublishError::Refused(format!(
+                "{} has no such version; see {}",
+                self.client.spell(name),
+                self.history_hint(name)
+            ))),
             diff => Ok(diff?),
         }
     }
@@ -109,38 +100,14 @@ impl Session {
         let own = fold(&format!("{}/{}", file.owner_id, file.filename));
         names.into_iter().min_by_key(|name| strsim::damerau_levenshtein(&own, &fold(name)))?.parse().ok()
     }
-
-    /// Publishes a version of `source` under `target`, whose owner this session acts for. `reader` acts for the owner of
-    /// `source`.
-    pub async fn promote(
-        &self,
-        (reader, source): (&Self, &Name),
-        target: &Name,
-        body: PromoteIn,
-    ) -> Result<PublishOut, PublishError> {
-        let mut file = reader.latest(source).await?;
-        if let Some(version) = body.version {
-            file = reader.version(source, &file, version).await?;
-        }
-        if self.client.named(target).await?.is_none() {
-            self.refuse_second_name(target).await?;
-        }
-        match self.client.promote(&file.id, &PromoteIn { target: target.to_string(), ..body }).await {
-            Err(error) if error.is_not_found() => {
-                let remedy = format!("{} must share it with the owner of {target}", file.owner_id);
-                Err(PublishError::Refused(format!("cannot promote {source}: {remedy}")))
-            }
-            promoted => Ok(promoted?),
-        }
-    }
 }
 
 /// Prints a summary, and then each change with its lines. With `as_patch`, these are exact and therefore not safe for a
 /// terminal. Programs that apply a patch skip the text around it.
-pub fn print_diff(name: &Name, diff: &DiffOut, as_patch: bool, out: &mut impl Write) -> io::Result<()> {
+pub fn print_diff(name: &str, diff: &DiffOut, as_patch: bool, out: &mut impl Write) -> io::Result<()> {
     let from = diff.from.map_or_else(|| "nothing".to_owned(), |version| format!("v{version}"));
     let to = diff.to.map_or_else(|| "this push".to_owned(), |version| format!("v{version}"));
-    writeln!(out, "{}, from {from} to {to}: {}", printable(name.as_str()), diff.summary())?;
+    writeln!(out, "{}, from {from} to {to}: {}", printable(name), diff.summary())?;
     let mut is_complete = diff.omission().is_none();
     for change in &diff.changes {
         let (verb, path, details) = change.headline();

@@ -14,6 +14,7 @@ use crate::client::names::Restore;
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
+use crate::spelling::spelled;
 
 /// A plan that changes, joins or reports something.
 #[derive(Debug)]
@@ -26,6 +27,10 @@ pub struct Planned {
 }
 
 impl Planned {
+    fn spelled(&self) -> String {
+        spelled(&self.latest.owner_id, &self.latest.filename)
+    }
+
     fn hint(&self) -> Hint {
         Hint::for_name("rollback", &self.latest.owner_id, &self.latest.filename)
     }
@@ -38,7 +43,7 @@ impl Planned {
     /// Says what the command has done. A discard and a finished rollback also say how to go further back.
     pub fn describe(&self, has_published: bool) -> String {
         let RollbackPlan { action, latest, from, to, finished, with, services, .. } = &self.plan;
-        let name = &self.name;
+        let name = self.spelled();
         let target = self.plan.target();
         let further = self.further();
         let others: Vec<_> = with.iter().map(|it| it.name.clone()).collect();
@@ -119,7 +124,7 @@ impl Planned {
 
     /// Refuses a plan that needs a choice, when nobody can be asked.
     pub fn undecided(&self) -> PublishError {
-        let name = &self.name;
+        let name = self.spelled();
         PublishError::Refused(format!(
             "a rollback of {name} would skip a version, so nothing was done; run {}",
             self.choices()
@@ -196,7 +201,7 @@ impl Session {
                 format!("has changed since v{from}, so nothing was rolled back; see {history}")
             }
         };
-        Err(PublishError::Refused(format!("{name} {problem}")))
+        Err(PublishError::Refused(format!("{} {problem}", planned.spelled())))
     }
 
     /// Returns the present facts about the artifact of a plan, if machines deploy it.

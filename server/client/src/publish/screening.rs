@@ -16,11 +16,12 @@ use crate::publish::Session;
 use crate::publish::error::PublishError;
 use crate::publish::push::Prepared;
 use crate::publish::secrets::{in_directory, in_file};
+use crate::publish::target::Target;
 use crate::push_request::PushRequest;
 
 impl Session {
     pub(super) async fn screen(&self, prepared: &Prepared) -> Result<(), PublishError> {
-        let Prepared { request, before, .. } = prepared;
+        let Prepared { request, target: Target { before, .. }, .. } = prepared;
         let has_readers = match before {
             Some(before) if request.readers.is_none() => self.client.readers(&before.id).await?.is_some(),
             _ => request.readers.is_some(),
@@ -39,7 +40,7 @@ impl Session {
     async fn screen_file(&self, prepared: &Prepared) -> Result<(), PublishError> {
         let source = Arc::clone(&prepared.source);
         let path = prepared.spooled.is_none().then(|| prepared.request.path.clone());
-        let name = prepared.name.clone();
+        let name = prepared.target.name.clone();
         let found = spawn_blocking(move || in_file(&source, path.as_deref(), name.as_str())).await?;
         match found.map_err(PublishError::Source)? {
             Some(secret) => Err(self.refuse_secrets(prepared, &[secret]).await),
@@ -48,7 +49,7 @@ impl Session {
     }
 
     async fn screen_directory(&self, prepared: &Prepared, seeks_secrets: bool) -> Result<(), PublishError> {
-        let Prepared { request, name, before, .. } = prepared;
+        let Prepared { request, target: Target { name, before, .. }, .. } = prepared;
         let source = Arc::clone(&prepared.source);
         let cache = prepared.cache.clone().filter(|_cache| !request.is_rescan);
         let keeps_links = request.keeps_links;
@@ -108,7 +109,11 @@ impl Session {
         Ok(found)
     }
 
-    async fn refuse_secrets(&self, Prepared { name, source, .. }: &Prepared, secrets: &[Secret]) -> PublishError {
+    async fn refuse_secrets(
+        &self,
+        Prepared { target: Target { name, .. }, source, .. }: &Prepared,
+        secrets: &[Secret],
+    ) -> PublishError {
         let with_readers = PushRequest { readers: "any=label".parse().ok(), ..PushRequest::default() };
         let may_have_readers = self.client.once().check(name, &with_readers, None).await.is_ok();
 

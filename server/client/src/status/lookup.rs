@@ -5,19 +5,22 @@ use std::collections::BTreeSet;
 use grapevine_base::hint::Hint;
 use grapevine_base::unicode::nfc;
 use grapevine_control::wire::delivery::DeliveryOut;
+use shared::ids::UserId;
 
 use crate::client::Client;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
+use crate::spelling::ambiguous;
 
 const UUID_CHARS: usize = 36;
 const MAX_SUGGESTIONS: usize = 5;
 
 /// Returns the IDs and latest versions of the files that `file` can mean, newest first. They have one owner and name.
-pub(super) async fn matches(client: &Client, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
+pub(crate) async fn matches(client: &Client, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
+    let reader = client.reader().await?;
     match by_id(client, file).await? {
         Some(latest) => Ok(vec![latest]),
-        None => by_name(client, file).await,
+        None => by_name(client, reader.as_ref(), file).await,
     }
 }
 
@@ -54,21 +57,27 @@ async fn by_id(client: &Client, file: &str) -> Result<Option<DeliveryOut>, Clien
     }
 }
 
-/// Prefers the files of the client's user.
-async fn by_name(client: &Client, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
+/// A name without an owner means the `reader`'s artifact or, because a status changes nothing, the only one with that name.
+async fn by_name(client: &Client, reader: Option<&UserId>, file: &str) -> Result<Vec<DeliveryOut>, ClientError> {
     let mut found = Vec::new();
     // The owner and the name may contain slashes themselves.
     for name in file.match_indices('/').filter_map(|(at, _)| file.get(at + 1..)) {
         let named = client.deliveries(Some(name)).await?;
         found.extend(named.into_iter().filter(|delivery| nfc(&delivery.name()) == nfc(file)));
     }
+
+    let mut unqualified = client.deliveries(Some(file)).await?;
+    let is_own = |delivery: &DeliveryOut| reader.is_some_and(|user| user.as_str() == delivery.owner_id);
+    if let Some(user) = reader.filter(|_| unqualified.iter().any(is_own)) {
+        if let (false, Ok(theirs)) = (found.is_empty(), file.parse()) {
+            return Err(ambiguous(&theirs, user));
+        }
+        unqualified.retain(is_own);
+    }
     if found.is_empty() {
-        found = client.deliveries(Some(file)).await?;
+        found = unqualified;
     }
-    let is_own = |delivery: &DeliveryOut| client.user().is_some_and(|user| user.as_str() == delivery.owner_id);
-    if found.iter().any(is_own) {
-        found.retain(is_own);
-    }
+
     let names: BTreeSet<_> = found.iter().map(|delivery| nfc(&delivery.name()).into_owned()).collect();
     if names.len() > 1 {
         let names = names.into_iter().take(MAX_SUGGESTIONS).collect::<Vec<_>>().join(" or ");

@@ -9,6 +9,7 @@ use shared::format::counted;
 
 use crate::duplicates::Duplicates;
 use crate::machines::summary;
+use crate::spelling::spelled;
 use crate::status::Listing;
 use crate::terminal::{align, print_json};
 use crate::wait::delivery::Delivery;
@@ -29,8 +30,10 @@ impl Delivery {
             let operation =
                 release.facts.operation.clone().filter(|it| it.stage.is_none() || self.unpromoted().is_none());
             let facts = FleetFacts { operation, ..release.facts.clone() };
-            facts::summary(&self.out.filename, &facts).iter().try_for_each(|line| writeln!(out, "{line}"))?;
+            let name = spelled(&self.out.owner_id, &self.out.filename);
+            facts::summary(&name, &facts).iter().try_for_each(|line| writeln!(out, "{line}"))?;
         }
+        self.locks.iter().try_for_each(|lock| writeln!(out, "{}", lock.sentence()))?;
 
         let machines = if self.is_stale { Vec::new() } else { self.out.machines.clone() };
         // Only a push says that no machine uses the name.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::facts::Changing;
+use grapevine_control::wire::lock::Lock;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use shared::wire::fleet::RolloutState;
@@ -14,6 +15,7 @@ use crate::client::Client;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
 use crate::facts;
+use crate::spelling::spelled;
 use crate::wait::board::is_in_place;
 use crate::wait::notices::Notices;
 use crate::wait::verdict::Terms;
@@ -31,6 +33,8 @@ pub struct Delivery {
     pub is_stale: bool,
     /// Set if the health of the deployed artifact counts too.
     pub release: Option<ReleaseOut>,
+    /// The locks on an artifact that has no `release`.
+    pub(crate) locks: Vec<Lock>,
     /// The machines that have failed the version below a rollout.
     pub(crate) down: Vec<DeliveryMachine>,
     notices: Notices,
@@ -130,7 +134,7 @@ impl Delivery {
 
     fn frame(&self, terms: Terms) -> Frame {
         if let Some(release) = self.release.as_ref().filter(|_| self.out.complete) {
-            let line = facts::outline(&self.out.filename, &release.facts);
+            let line = facts::outline(&spelled(&self.out.owner_id, &self.out.filename), &release.facts);
             return Frame {
                 line,
                 done: release.verdict.live().into(),

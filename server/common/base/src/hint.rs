@@ -37,7 +37,7 @@ impl Context {
 pub struct Hint {
     needs_sudo: bool,
     command: &'static str,
-    operand: Option<String>,
+    operands: Vec<String>,
     options: Option<&'static str>,
     flags: Vec<(&'static str, String)>,
 }
@@ -48,9 +48,13 @@ impl Hint {
         Self { command, flags: Context::current().connection, ..Self::default() }
     }
 
-    /// Suggests a command for one of `owner`'s names. It uses `--user`, because `OWNER/NAME` can be a name itself.
+    /// Suggests a command for one of `owner`'s names, in a spelling that every reader can type.
     pub fn for_name(command: &'static str, owner: &str, name: &str) -> Self {
-        Self::client(command).operand(name).user(owner)
+        if owner.contains('/') {
+            // `OWNER/NAME` ends the owner at its first slash.
+            return Self::client(command).operand(name).user(owner);
+        }
+        Self::client(command).operand(&format!("{owner}/{name}"))
     }
 
     /// Suggests a command that works in the data directory.
@@ -60,7 +64,11 @@ impl Hint {
     }
 
     pub fn operand(self, operand: &str) -> Self {
-        Self { operand: Some(operand.to_owned()), ..self }
+        self.operands([operand])
+    }
+
+    pub fn operands<const N: usize>(self, operands: [&str; N]) -> Self {
+        Self { operands: operands.map(str::to_owned).into(), ..self }
     }
 
     /// Adds literal text after the operand, such as `--wait 1h`.
@@ -97,10 +105,12 @@ impl fmt::Display for Hint {
             if value.is_empty() { format!("--{flag}") } else { format!("--{flag}{separator}{}", quote(value)) }
         });
         let mut words: Vec<_> = self.options.map(str::to_owned).into_iter().chain(flags).collect();
-        match &self.operand {
-            Some(operand) if operand.starts_with('-') => words.push(format!("-- {}", quote(operand))),
-            Some(operand) => words.insert(0, quote(operand)),
-            None => {}
+        let operands = self.operands.iter().map(|operand| quote(operand));
+        if self.operands.iter().any(|operand| operand.starts_with('-')) {
+            words.push("--".to_owned());
+            words.extend(operands);
+        } else {
+            words.splice(..0, operands);
         }
         words.insert(0, self.command.to_owned());
 

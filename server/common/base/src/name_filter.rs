@@ -63,6 +63,12 @@ impl NameFilter {
         let matches = |name: &str| self.patterns().any(|pattern| pattern.matches(name));
         matches(name) || composed(name).is_some_and(|name| matches(&name))
     }
+
+    /// Returns whether a pattern without wildcards matches `name`.
+    pub fn spells_out(&self, name: &str) -> bool {
+        let literal = Pattern::escape(&name.nfc().collect::<String>());
+        self.patterns().any(|pattern| pattern.as_str() == literal)
+    }
 }
 
 impl FromIterator<Pattern> for NameFilter {

@@ -52,7 +52,7 @@ pub enum ApiError {
     WrongToken,
     #[error("too many invalid tokens from this address; retry in a minute")]
     TooManyAttempts,
-    /// A non-admin named another user in `X-User-Id`.
+    /// A non-admin named another user in `X-User-Id`, on a route for their own files.
     #[error("this token belongs to {0}; only an admin may act as another user")]
     SomebodyElse(UserId),
     /// A trusted proxy authenticated a user who has no account.
@@ -73,6 +73,12 @@ pub enum ApiError {
     /// The `Host` or `Origin` header is not allowed.
     #[error("{0}")]
     ForeignCaller(String),
+    /// The caller lacks a right on another user's artifact.
+    #[error("{0}")]
+    NoRight(String),
+    /// A user, a token or a grant that an admin has named does not exist.
+    #[error("{0}")]
+    NoSuchAccount(String),
     #[error("only the file's owner may do this")]
     NotOwner,
     #[error("the resource does not exist, or you do not have access to it")]
@@ -123,6 +129,8 @@ pub enum ApiError {
     Conflict(String),
     #[error("{0}")]
     Withdrawn(String),
+    #[error("{0}")]
+    Locked(String),
     /// Machines deploy the file that the request would delete.
     #[error("{0}")]
     Deployed(String),
@@ -171,7 +179,8 @@ impl ApiError {
             Self::AccountsMissing(_) => (StatusCode::FORBIDDEN, "accounts-missing", "Accounts are missing"),
             Self::ForeignCaller(_) => (StatusCode::FORBIDDEN, "foreign-caller", "Host or origin not allowed"),
             Self::NotOwner => (StatusCode::FORBIDDEN, "not-owner", "Not the owner"),
-            Self::NotFound => (StatusCode::NOT_FOUND, "not-found", "Not found"),
+            Self::NoRight(_) => (StatusCode::FORBIDDEN, "no-right", "Permission denied"),
+            Self::NotFound | Self::NoSuchAccount(_) => (StatusCode::NOT_FOUND, "not-found", "Not found"),
             Self::NoSuchPage => (StatusCode::NOT_FOUND, "no-such-page", "Route not found"),
             Self::MethodNotAllowed => (StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", "Method not allowed"),
             Self::PreconditionRequired => {
@@ -199,6 +208,7 @@ impl ApiError {
             Self::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid", "Invalid input"),
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Conflict"),
             Self::Withdrawn(_) => (StatusCode::CONFLICT, "withdrawn", "Withdrawn content"),
+            Self::Locked(_) => (StatusCode::CONFLICT, "locked", "Locked"),
             Self::Deployed(_) => (StatusCode::CONFLICT, "deployed", "Artifact in use"),
             Self::NotAWebSocket => (StatusCode::UPGRADE_REQUIRED, "not-a-websocket", "WebSocket required"),
             Self::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk-full", "Disk full"),

@@ -2,7 +2,7 @@
 //! dashboard.
 //!
 //! 1. [`listener`] accepts a connection within the [`limits`].
-//! 2. [`middleware`] checks the request's origin, source address, token and scope.
+//! 2. [`middleware`] checks the request's origin, source address, token, scope and grants.
 //! 3. [`extract`] reads its parameters and body, and a handler in [`routes`] calls the store or the fleet. Every upload
 //!    passes through `publishing`.
 //! 4. [`error`] turns a failure into a status and problem details.
@@ -89,12 +89,13 @@ use crate::routes::{
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
-const UNRESERVED_ROUTES: [&str; 22] = [
+const UNRESERVED_ROUTES: [&str; 23] = [
     "/checks/{*name}",
     "/checksums/{*name}",
     "/chunks/{*name}",
     "/commits/{key}",
     "/demo/{machine}",
+    "/locks/{*name}",
     "/machines",
     "/machines/{id}",
     "/machines/{id}/drain",
@@ -250,6 +251,7 @@ pub fn router(state: AppState, assets: &'static [Asset], monitor: &Monitor) -> R
     let switches = Switches { hub: state.hub.clone(), no_experiments: config.no_experiments };
     let routes = routes
         .route_layer(from_fn_with_state(switches, switches::check))
+        .route_layer(from_fn_with_state(state.clone(), middleware::access::check))
         .route_layer(from_fn_with_state(state.clone(), middleware::scope::check))
         .route_layer(Extension(monitor.clone()))
         .merge(openapi::pages(openapi::finish(description, &config.base_path)))
@@ -330,6 +332,7 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(releases::get))
         .routes(routes!(policies::get_policy, policies::set_policy, policies::clear_policy))
         .routes(routes!(policies::get_named, policies::set_named, policies::clear_named))
+        .routes(routes!(routes::locks::get, routes::locks::lock, routes::locks::unlock))
         .routes(routes!(policies::get_stages))
         .routes(routes!(policies::control))
         .routes(routes!(machines::list))
@@ -357,7 +360,8 @@ fn api() -> OpenApiRouter<AppState> {
         .routes(routes!(lab::get, lab::cancel))
         .routes(routes!(accounts::me))
         .routes(routes!(accounts::users, accounts::add))
-        .routes(routes!(accounts::remove))
+        .routes(routes!(accounts::change, accounts::remove))
+        .routes(routes!(accounts::grant, accounts::revoke_grant))
         .routes(routes!(accounts::tokens, accounts::create))
         .routes(routes!(accounts::revoke))
         .routes(routes!(notifications::test))

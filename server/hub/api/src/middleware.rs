@@ -1,5 +1,6 @@
 //! Layers that apply to every request.
 
+pub(crate) mod access;
 pub mod audit;
 pub(crate) mod auth;
 pub(crate) mod base_path;

@@ -5,7 +5,7 @@ use grapevine_control::output::{Quotes, Quoting};
 use grapevine_fleet::companions::Companion;
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
-use shared::ids::{FileId, UserId};
+use shared::wire::accounts::Right;
 use shared::wire::status::NameKey;
 
 use crate::AppState;
@@ -56,44 +56,28 @@ impl Rights {
         file: Option<&FileRecord>,
         names: &[NameKey],
     ) -> Result<bool, StoreError> {
-        if let Some(FileRecord { id, owner, name, .. }) = file
-            && !self.may_download(state, owner, name, Some(id)).await?
+        if let Some(file) = file
+            && !self.may_download(&state.store, file).await?
         {
             return Ok(false);
         }
 
         // A stored failure outlasts the machine's report, which tells what else the command could read.
         let companions = state.swarm.fleet().companions(names);
-        let is_owner = |file: &FileRecord| self.identity.as_ref().is_none_or(|caller| caller.user == file.owner);
         if companions.is_empty() {
-            return Ok(file.is_some_and(is_owner));
+            return Ok(file.is_some_and(|file| self.may_on_file(Right::Own, file)));
         }
 
         for Companion { name, file, .. } in companions {
             let Some(name) = name else { return Ok(false) };
-            if !self.may_download(state, &name.owner, name.name.as_str(), file.as_ref()).await? {
+            if self.may(Right::Publish, &name) {
+                continue;
+            }
+            let Some(file) = file else { return Ok(false) };
+            if !self.has_share(&state.store, &file).await? {
                 return Ok(false);
             }
         }
         Ok(true)
-    }
-
-    async fn may_download(
-        &self,
-        state: &AppState,
-        owner: &UserId,
-        name: &str,
-        file: Option<&FileId>,
-    ) -> Result<bool, StoreError> {
-        let Some(caller) = &self.identity else { return Ok(true) };
-        if !self.token.includes(owner, name) {
-            return Ok(false);
-        }
-
-        match file {
-            _ if caller.user == *owner => Ok(true),
-            Some(file) => Ok(!state.store.visible_of([file.clone()].into(), caller.user.clone()).await?.is_empty()),
-            None => Ok(false),
-        }
     }
 }

@@ -70,6 +70,7 @@ async fn me() -> Json<IdentityOut> {
     Json(IdentityOut {
         cluster: None,
         scoped: false,
+        grants: Vec::new(),
         demo: false,
         downloads: false,
         user: None,

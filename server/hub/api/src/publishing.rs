@@ -244,7 +244,7 @@ pub(crate) async fn refuse_lookalike(state: &AppState, own: &QualifiedName) -> R
     let QualifiedName { owner, name } = &other;
     Err(ApiError::Conflict(format!(
         "{other} is an artifact of the user {owner}, and this would create {own} instead; publish it as {owner} under the \
-         name {name}, or choose another name"
+         name {name}, which takes the right `publish`, or choose another name"
     )))
 }
 
@@ -266,6 +266,7 @@ fn refusal(target: &Target, error: CommitError) -> ApiError {
             ApiError::Rejected(StatusCode::CONFLICT, error.to_string())
         }
         CommitError::Withdrawn(..) => ApiError::Withdrawn(error.to_string()),
+        CommitError::Locked(_) => ApiError::Locked(error.to_string()),
         CommitError::Empty(_) => ApiError::Invalid(error.to_string()),
         CommitError::Readers(_)
         | CommitError::Takeover(_)

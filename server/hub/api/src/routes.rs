@@ -13,6 +13,7 @@ pub mod files;
 pub mod health;
 pub mod history;
 pub mod lab;
+pub(crate) mod locks;
 pub(crate) mod machines;
 pub(crate) mod names;
 pub(crate) mod notifications;

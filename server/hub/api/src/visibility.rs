@@ -1,13 +1,12 @@
 //! Filters events by the files that a client may see.
 //!
-//! The `user` role sees only its own and shared files. Users who could see a file also see its deletion propagate.
+//! The `user` role sees only its own, shared and granted files. Users who could see a file also see its deletion propagate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use grapevine_base::events::Hub;
 use grapevine_base::events::frame::Frame;
-use grapevine_storage::accounts::SignedIn;
 use grapevine_storage::store::Store;
 use grapevine_storage::store::error::StoreError;
 use shared::ids::{FileId, UserId};
@@ -18,7 +17,7 @@ use shared::wire::release_event::ReleaseEntry;
 use shared::wire::stream::StreamFrame;
 
 use crate::MonitorState;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 
 /// Maximum deleted files tracked per client. Assumed to exceed the number of deletions propagating at once.
 const DELETED_MAX: usize = 1000;
@@ -28,14 +27,14 @@ const DELETED_MAX: usize = 1000;
 pub(crate) enum Visibility {
     All,
     /// Events about files that the user can access, and events unrelated to files.
-    User(UserVisibility),
+    User(Box<UserVisibility>),
 }
 
 #[derive(Debug)]
 pub(crate) struct UserVisibility {
     store: Store,
     user: UserId,
-    scope: TokenScope,
+    rights: Rights,
     /// Deleted files that the user had access to.
     deleted: BTreeSet<FileId>,
     /// Whether the set of visible files has changed.
@@ -43,22 +42,32 @@ pub(crate) struct UserVisibility {
 }
 
 impl Visibility {
-    pub(crate) fn for_client(state: &MonitorState, identity: Option<&SignedIn>, scope: TokenScope) -> Self {
-        match (&state.store, identity) {
+    pub(crate) fn for_client(state: &MonitorState, rights: &Rights) -> Self {
+        match (&state.store, &rights.identity) {
             (Some(store), Some(identity)) if identity.role == UserRole::User => {
                 let recorded =
                     state.hub.recorded(u64::MAX, u32::MAX, |event| event.deletion_for(&identity.user).is_some());
                 let mut visibility = UserVisibility {
                     store: store.clone(),
                     user: identity.user.clone(),
-                    scope,
+                    rights: rights.clone(),
                     deleted: BTreeSet::new(),
                     has_changed: false,
                 };
                 visibility.track_deletions(recorded.iter().rev().map(|entry| &entry.event));
-                Self::User(visibility)
+                Self::User(Box::new(visibility))
             }
             _ => Self::All,
+        }
+    }
+
+    /// Applies the client's present rights. If its grants have changed, it needs a new snapshot.
+    pub(crate) fn update(&mut self, rights: &Rights) {
+        if let Self::User(visibility) = self
+            && visibility.rights.grants() != rights.grants()
+        {
+            visibility.rights = rights.clone();
+            visibility.has_changed = true;
         }
     }
 
@@ -127,7 +136,7 @@ impl Visibility {
 impl UserVisibility {
     /// Returns the user whose events are visible whatever file they are about.
     fn addressee(&self) -> Option<&UserId> {
-        (!self.scope.is_limited()).then_some(&self.user)
+        (!self.rights.token.is_limited()).then_some(&self.user)
     }
 
     fn track_deletions<'a>(&mut self, events: impl Iterator<Item = &'a Event>) {
@@ -141,14 +150,20 @@ impl UserVisibility {
 
     /// Returns the subset of `files` that the user may see.
     async fn visible<'a>(&self, files: impl Iterator<Item = &'a FileId>) -> Result<BTreeSet<FileId>, StoreError> {
-        if self.scope.is_limited() {
-            let named = self.store.names_of(self.user.clone(), files.cloned().collect()).await?.into_iter();
-            return Ok(named.filter(|(_, name)| self.scope.includes(&self.user, name)).map(|(file, _)| file).collect());
+        let files: BTreeSet<_> = files.cloned().collect();
+        let is_scoped = self.rights.token.is_limited();
+
+        let mut visible = BTreeSet::new();
+        if is_scoped || !self.rights.grants().is_empty() {
+            let named = self.store.names_of(files.clone()).await?.into_iter();
+            let allowed = named.filter(|(_, owner, name)| self.rights.right_on(owner, name).is_some());
+            visible.extend(allowed.map(|(file, ..)| file));
         }
-        let (deleted, others): (BTreeSet<_>, BTreeSet<_>) =
-            files.cloned().partition(|file| self.deleted.contains(file));
-        let mut visible = self.store.visible_of(others, self.user.clone()).await?;
-        visible.extend(deleted);
+        if !is_scoped {
+            let (deleted, others): (BTreeSet<_>, _) = files.into_iter().partition(|file| self.deleted.contains(file));
+            visible.extend(self.store.visible_of(others, self.user.clone()).await?);
+            visible.extend(deleted);
+        }
         Ok(visible)
     }
 }

@@ -29,6 +29,12 @@ impl Fleet {
         deployers.map(|(id, _)| *id).collect()
     }
 
+    /// Tells the dashboards that the status of `name` has changed without a report from a machine.
+    pub fn announce_change(&self, name: &QualifiedName) {
+        let roster = self.0.roster.lock();
+        roster.file_of(name.key()).inspect(|file| roster.announce_progress(file));
+    }
+
     /// Returns the names of the [`Self::deployers`].
     pub fn deployer_names(&self, name: &QualifiedName) -> Vec<String> {
         let deployers = self.deployers(name);

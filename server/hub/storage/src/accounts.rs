@@ -3,9 +3,11 @@
 //! CLI commands edit the file while the server runs. The server checks it for changes on every request, so revocation
 //! takes effect immediately.
 
+pub mod grants;
 pub(crate) mod in_database;
 pub mod scope;
 pub mod sessions;
+pub mod tokens;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,8 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::hint::Hint;
 use grapevine_base::private_file::{self, FileStamp};
@@ -23,19 +23,20 @@ use grapevine_base::{clock, text};
 use grapevine_sqlite::DbError;
 use parking_lot::Mutex;
 use shared::ids::UserId;
-use shared::wire::accounts::{Accounts, Token, UserRole};
+use shared::wire::accounts::{Accounts, Token, UserOut, UserRole};
 use tokio::sync::Semaphore;
 use tracing::warn;
 
+use crate::accounts::grants::GrantError;
 use crate::accounts::in_database::SharedAccounts;
 use crate::accounts::scope::Scope;
+use crate::accounts::tokens::TokenError;
 use crate::database::SharedDb;
 
 pub const FILE: &str = "users.json";
 pub const LOCK: &str = "users.lock";
 /// An empty file, which records that the server has had accounts. Their loss then does not open the API.
 pub const MARKER: &str = "accounts-required";
-const ID_DIGITS: usize = 12;
 const SECRET_BYTES: usize = 32;
 /// Minimum interval between updates of a token's last-used time.
 const LAST_USED_INTERVAL: Duration = Duration::from_mins(1);
@@ -78,6 +79,10 @@ pub enum AccountsError {
         change = Hint::local("user change NAME --role admin")
     )]
     LastAdmin(UserId),
+    #[error(transparent)]
+    Grant(#[from] GrantError),
+    #[error(transparent)]
+    Token(#[from] TokenError),
     #[error("failed to generate random bytes for the token")]
     Random(#[from] getrandom::Error),
     #[error("failed to access the accounts in the shared database")]
@@ -410,12 +415,21 @@ pub fn add_user(
 ///
 /// # Errors
 /// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
-pub fn change_role(at: &(impl Location + ?Sized), user: &UserId, role: UserRole) -> Result<(), AccountsError> {
+pub fn change_role(at: &(impl Location + ?Sized), user: &UserId, role: UserRole) -> Result<UserOut, AccountsError> {
     let user = user.clone();
     at.change(move |accounts| {
         *accounts.users.get_mut(&user).ok_or_else(|| AccountsError::NoUser(user.clone()))? = role;
-        ensure_admin_remains(accounts, &user)
+        ensure_admin_remains(accounts, &user)?;
+        Ok(describe_user(accounts, &user, role))
     })
+}
+
+pub fn list_users(accounts: &Accounts) -> Vec<UserOut> {
+    accounts.users.iter().map(|(user, role)| describe_user(accounts, user, *role)).collect()
+}
+
+fn describe_user(accounts: &Accounts, user: &UserId, role: UserRole) -> UserOut {
+    UserOut { name: user.to_string(), role, grants: accounts.grants.get(user).cloned().unwrap_or_default() }
 }
 
 fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), AccountsError> {
@@ -423,7 +437,7 @@ fn ensure_admin_remains(accounts: &Accounts, user: &UserId) -> Result<(), Accoun
     if has_admin { Ok(()) } else { Err(AccountsError::LastAdmin(user.clone())) }
 }
 
-/// Removes a user and their tokens, but keeps their files. Performs blocking I/O.
+/// Removes a user with their tokens and grants, but keeps their files. Performs blocking I/O.
 ///
 /// # Errors
 /// Fails if the user does not exist, no admin would remain, or the file cannot be updated.
@@ -433,65 +447,9 @@ pub fn remove_user(at: &(impl Location + ?Sized), user: &UserId) -> Result<(), A
         accounts.users.remove(&user).ok_or_else(|| AccountsError::NoUser(user.clone()))?;
         ensure_admin_remains(accounts, &user)?;
         accounts.tokens.retain(|_, token| token.user != user);
+        accounts.grants.remove(&user);
         accounts.removed.insert(user);
         Ok(())
-    })
-}
-
-/// Creates and returns a token with an optional lifetime. Only its hash is stored. With any `patterns`, the token
-/// reaches only the user's names that match one. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the user does not exist or the file cannot be updated.
-pub fn create_token(
-    at: &(impl Location + ?Sized),
-    user: &UserId,
-    reads_only: bool,
-    lifetime: Option<Duration>,
-    patterns: Vec<String>,
-) -> Result<String, AccountsError> {
-    let mut secret = [0; SECRET_BYTES];
-    getrandom::fill(&mut secret)?;
-    // Keep the public ID short enough to type.
-    let (secret, id) = (BASE64_URL_SAFE_NO_PAD.encode(secret), format!("{:0ID_DIGITS$x}", getrandom::u64()? >> 16));
-    let created_ms = clock::now_ms();
-    let until =
-        move |lifetime: Duration| created_ms.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX));
-    let token = format!("{TOKEN_PREFIX}{id}_{secret}");
-    let user = user.clone();
-    at.change(move |accounts| {
-        if !accounts.users.contains_key(&user) {
-            return Err(AccountsError::NoUser(user.clone()));
-        }
-        let token = Token {
-            user: user.clone(),
-            secret_hash: scope::encode(blake3::hash(secret.as_bytes()), &patterns),
-            reads_only,
-            created_ms,
-            expires_ms: lifetime.map(until),
-            used_ms: None,
-        };
-        accounts.tokens.insert(id, token);
-        Ok(())
-    })?;
-    Ok(token)
-}
-
-/// Returns the public ID from `pasted`, which is an ID or a whole token. Truncates other text, which may be a secret.
-pub fn token_id(pasted: &str) -> String {
-    let token = secret::extract(pasted, TOKEN_PREFIX);
-    let id = token.as_deref().and_then(|token| token.split('_').next()).unwrap_or(text::unquote(pasted));
-    if id.len() > ID_DIGITS { format!("{id:.4}…") } else { id.to_owned() }
-}
-
-/// Revokes the token with the public ID `id`. Performs blocking I/O.
-///
-/// # Errors
-/// Fails if the token does not exist or the file cannot be updated.
-pub fn revoke_token(at: &(impl Location + ?Sized), id: &str) -> Result<(), AccountsError> {
-    let id = id.to_owned();
-    at.change(move |accounts| {
-        accounts.tokens.remove(&id).map(drop).ok_or_else(|| AccountsError::NoToken(secret::redact(&id)))
     })
 }
 
@@ -517,6 +475,7 @@ fn change_file<T>(
 
 #[cfg(test)]
 mod tests {
+    use super::tokens::{TokenTerms, create_token, revoke_token};
     use super::*;
 
     fn user(name: &str) -> UserId {
@@ -530,7 +489,9 @@ mod tests {
         assert!(registry.now().unwrap().is_none(), "a new data directory must have no accounts");
         assert!(add_user(dir.path(), &user("ann"), UserRole::Admin, false).unwrap());
         assert!(!add_user(dir.path(), &user("bob"), UserRole::User, false).unwrap());
-        let create = |name, lifetime| create_token(dir.path(), &user(name), false, lifetime, Vec::new()).unwrap();
+        let create = |name, lifetime| {
+            create_token(dir.path(), &user(name), TokenTerms { lifetime, ..TokenTerms::default() }).unwrap()
+        };
         let (anns, bobs) = (create("ann", None), create("bob", Some(Duration::from_hours(1))));
         let name = |token: &str| registry.signed_in(token).unwrap().map(|signed_in| signed_in.user.to_string());
         assert_eq!([name(&anns), name(&bobs)], [Some("ann".to_owned()), Some("bob".to_owned())]);

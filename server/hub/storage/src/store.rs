@@ -25,6 +25,7 @@ mod in_flight;
 mod inherited;
 pub mod known_chunks;
 mod known_queues;
+mod locks;
 pub mod maintenance;
 pub mod metadata;
 pub mod migration;

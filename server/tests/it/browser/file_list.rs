@@ -1,6 +1,7 @@
 //! The Files view: rollout status, uploads, downloads and roles.
 
-use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_storage::accounts::add_user;
+use grapevine_storage::accounts::tokens::{TokenTerms, create_token};
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::wait::wait_for_content;
@@ -216,7 +217,8 @@ mod slow {
         fleet.upload("song.txt", b"la la").await;
         let alice = "alice".parse().unwrap();
         add_user(fleet.server.dir(), &alice, UserRole::Admin, false).unwrap();
-        let token = create_token(fleet.server.dir(), &alice, true, None, Vec::new()).unwrap();
+        let token =
+            create_token(fleet.server.dir(), &alice, TokenTerms { reads_only: true, ..TokenTerms::default() }).unwrap();
         let browser = Browser::open(&format!("{}/signin", fleet.url)).await;
         browser.find("input").await.send_keys(format!("{token}\n")).await.unwrap();
         browser.wait_until_current().await;

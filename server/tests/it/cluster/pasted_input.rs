@@ -5,7 +5,8 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
-use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_storage::accounts::add_user;
+use grapevine_storage::accounts::tokens::{TokenTerms, create_token};
 use grapevine_testbed::fleet::{Fleet, cluster_command};
 use grapevine_testbed::prerequisites::program;
 use grapevine_testbed::process::Process;
@@ -37,7 +38,7 @@ fn pasted_invitation_and_token_are_accepted() {
 
     let data = fleet.server.dir();
     add_user(data, &ann, UserRole::Admin, false).unwrap();
-    let token = pasted(&format!("Bearer {}", create_token(data, &ann, false, None, Vec::new()).unwrap()));
+    let token = pasted(&format!("Bearer {}", create_token(data, &ann, TokenTerms::default()).unwrap()));
     save_as_utf16(&data.join("users.json"));
     let is_accepted = || Process::start(&["machines", "--url", &fleet.url, "--token", &token]).wait().success();
     assert!(is_accepted());

@@ -7,7 +7,8 @@ use std::process::Command;
 use grapevine_net::pki::invitation::EncodedInvitation;
 use grapevine_net::pki::open_invitations::Terms;
 use grapevine_net::pki::{self, admin};
-use grapevine_storage::accounts::{add_user, create_token};
+use grapevine_storage::accounts::add_user;
+use grapevine_storage::accounts::tokens::{TokenTerms, create_token};
 use grapevine_testbed::fleet::Fleet;
 use grapevine_testbed::prerequisites::{program, require_root};
 use shared::wire::accounts::UserRole;
@@ -29,7 +30,7 @@ async fn secrets_never_appear_in_logs_errors_or_responses() {
     pki::init(dir.path(), &CLUSTER.parse().unwrap()).unwrap();
     let ann = "ann".parse().unwrap();
     add_user(dir.path(), &ann, UserRole::Admin, false).unwrap();
-    let token = create_token(dir.path(), &ann, false, None, Vec::new()).unwrap();
+    let token = create_token(dir.path(), &ann, TokenTerms::default()).unwrap();
     let mut fleet = Fleet::start(dir, false, 1, &["--log-format", "json"]);
     let data = fleet.server.dir().to_owned();
     let address = "127.0.0.1:9".parse().unwrap();

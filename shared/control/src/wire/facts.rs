@@ -14,6 +14,7 @@ use shared::ids::PeerId;
 use utoipa::ToSchema;
 
 pub use self::text::with_message;
+use crate::wire::lock::Lock;
 use crate::wire::machine::RunningOut;
 use crate::wire::operation::Operation;
 use crate::wire::verdict::VerdictLevel;
@@ -138,6 +139,9 @@ pub struct FleetFacts {
     pub operation: Option<Operation>,
     /// Whether a machine has something to reload, and a restart can go in turns.
     pub restartable: bool,
+    /// The locks on those of its artifacts that the caller may see. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<Lock>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

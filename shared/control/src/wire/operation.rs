@@ -17,6 +17,7 @@ use crate::wire::wait::{Wait, Waiter};
 /// One request, with its outcome and its progress. It leaves out the held machines. Machines are listed by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of the API")]
 pub struct Operation {
     /// `null` only for a rollout that began before the server recorded operations.
     #[schema(value_type = Option<String>)]
@@ -38,6 +39,8 @@ pub struct Operation {
     pub now: bool,
     /// Whether it has published nothing, and only asks the machines to try their version again.
     pub repeated: bool,
+    /// Whether it has published to an artifact that was locked.
+    pub despite_lock: bool,
 
     /// The artifact that it changes. `null` for a service or a machine, and if the caller may not see it.
     pub subject: Option<Subject>,
@@ -74,7 +77,7 @@ pub struct Operation {
     pub halt: Option<Halt>,
 }
 
-/// An artifact in an operation. For a policy, it has only a `name`.
+/// An artifact in an operation. For a policy or a lock, it has only a `name`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 #[schema(as = OperationSubject)]
@@ -116,6 +119,8 @@ pub enum OperationKind {
     Hold,
     Unhold,
     Policy,
+    Lock,
+    Unlock,
     /// Kinds that a later server adds are read as this one.
     #[default]
     #[serde(other)]
@@ -170,7 +175,7 @@ impl OperationKind {
 
     /// Returns whether it succeeds as soon as it is stored.
     pub fn is_instant(self) -> bool {
-        matches!(self, Self::Hold | Self::Unhold | Self::Policy)
+        matches!(self, Self::Hold | Self::Unhold | Self::Policy | Self::Lock | Self::Unlock)
     }
 
     pub fn waiter(self) -> Waiter {

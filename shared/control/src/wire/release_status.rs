@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use shared::format::{counted, listed};
 use shared::ids::PeerId;
+use shared::wire::accounts::Right;
 use shared::wire::labels::Labels;
 use shared::wire::zone::Zone;
 use utoipa::ToSchema;
 
 use crate::wire::facts::{FleetFacts, MachineFacts};
+use crate::wire::lock::Lock;
 use crate::wire::policy::Policy;
 use crate::wire::releases::Note;
 use crate::wire::rollout::{StagesOut, StagesState};
@@ -25,6 +27,12 @@ pub struct ReleaseOut {
     pub filename: String,
     /// The latest version.
     pub version: u64,
+    /// What the caller may do with it. A token's scope restricts that further.
+    #[serde(default)]
+    pub right: Right,
+    /// Whether the caller may download and compare its versions.
+    #[serde(default)]
+    pub may_download: bool,
     #[serde(default)]
     pub verdict: Verdict,
     #[serde(default)]
@@ -180,7 +188,7 @@ impl ReleaseOut {
         self.total() > 0 || !self.held.is_empty()
     }
 
-    /// Describes the rollout, the drift and the holds, which the delivery of the latest version does not show.
+    /// Describes the lock, the rollout, the drift and the holds, which the delivery of the latest version does not show.
     pub fn remark(&self) -> Option<String> {
         let rollout = self.stages.as_ref().map(|stages| {
             let state = match stages.state {
@@ -202,7 +210,15 @@ impl ReleaseOut {
                 listed(&Vec::from_iter(missing.clone()))
             )
         });
-        let parts = rollout.into_iter().chain(unstarted).chain(drift).chain(self.held_remark());
+        let parts = self
+            .facts
+            .locks
+            .iter()
+            .map(Lock::describe)
+            .chain(rollout)
+            .chain(unstarted)
+            .chain(drift)
+            .chain(self.held_remark());
         parts.reduce(|earlier, part| format!("{earlier}; {part}"))
     }
 

@@ -53,8 +53,9 @@ pub struct AbortedOut {
 /// Body of `POST /files/{id}/promote`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of the API")]
 pub struct PromoteIn {
-    /// Your name under which to publish the content.
+    /// The name under which to publish the content. Its owner is the user in `X-User-Id`, or else the caller.
     pub target: String,
     /// The version to publish. Defaults to the latest.
     pub version: Option<u64>,
@@ -66,6 +67,12 @@ pub struct PromoteIn {
     /// Let an empty file replace a deployed one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_empty: bool,
+    /// Publish the content although the target is locked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub despite_lock: bool,
+    /// Publish nothing, and respond like `PUT /names/{name}?dry_run=true`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// The differences between two versions.

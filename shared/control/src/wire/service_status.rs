@@ -21,6 +21,9 @@ pub struct ServiceStatus {
     pub facts: FleetFacts,
     /// The names that the caller may see, sorted.
     pub names: Vec<ServiceName>,
+    /// Whether the caller may restart it, which takes a right on one of its artifacts on every machine.
+    #[serde(default)]
+    pub may_restart: bool,
     /// When an operator last ordered a restart (RFC 3339).
     pub restarted_at: Option<String>,
     /// The ID of that restart.

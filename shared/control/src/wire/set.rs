@@ -28,6 +28,7 @@ pub struct Companion {
 /// Body of `POST /sets`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent fields of the API")]
 pub struct SetIn {
     /// From 2 to 32 different names.
     pub members: Vec<MemberIn>,
@@ -39,21 +40,42 @@ pub struct SetIn {
     /// Publish the set although a rollback has withdrawn all its new contents.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub again: bool,
+    /// Let an empty `source` replace a deployed file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_empty: bool,
     /// Let a file replace a directory, or a directory a file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_kind_change: bool,
+    /// Publish the set although some of its artifacts are locked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub despite_lock: bool,
 }
 
-/// An upload that awaits its set. It is the response to `PUT /names/{name}?for_set=true`.
+/// One artifact of a set, with either an upload or a source. `PUT /names/{name}?for_set=true` responds with one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MemberIn {
     /// `OWNER/NAME`.
     pub name: String,
-    pub content_hash: String,
+    /// The hash of the upload that awaits the set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content_hash: Option<String>,
+    /// The version of another artifact to promote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<SourceIn>,
     /// Publish the set only if this is the name's latest version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_version: Option<u64>,
+}
+
+/// The source of a promotion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SourceIn {
+    /// File ID.
+    pub id: String,
+    /// Defaults to the latest version.
+    pub version: Option<u64>,
 }
 
 /// Adds the other members of a new `set` to the `ties` of the name `own`.

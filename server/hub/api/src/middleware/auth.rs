@@ -19,9 +19,11 @@ use grapevine_control::wire::record::Asker;
 use grapevine_control::wire::releases::{self, Note};
 use grapevine_net::rate_limit::RateLimiter;
 use grapevine_sqlite::DbError;
+use grapevine_storage::accounts::grants::GrantError;
 use grapevine_storage::accounts::sessions::Sessions;
 use grapevine_storage::accounts::{AccountRegistry, AccountsError, SignedIn};
 use grapevine_storage::store::status::FileScope;
+use shared::format::printable;
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
 use shared::wire::rest::USER_HEADER;
@@ -30,6 +32,7 @@ use crate::error::ApiError;
 use crate::headers::cookies;
 use crate::headers::forwarded::{Proxies, header_text};
 use crate::headers::single_value::single;
+use crate::middleware::access::Owner;
 use crate::middleware::audit::{AuditEntry, AuditLog};
 use crate::middleware::exposure::Exposure;
 
@@ -47,13 +50,13 @@ enum Permission {
     Read,
     /// Read the events and rollout status of all users' files, but not their content.
     ReadAll,
-    /// Upload, change and share the user's own files.
+    /// Upload, change and share the user's own files, and use the user's grants.
     WriteFiles,
     Admin,
 }
 
 /// Each route with its read and write permissions. Unlisted routes require [`Permission::Admin`].
-const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 64] = [
+const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 66] = [
     ("/checks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/checksums/{*name}", Permission::Read, Permission::WriteFiles),
     ("/chunks/{*name}", Permission::Read, Permission::WriteFiles),
@@ -83,6 +86,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 64] = [
     ("/health", Permission::Public, Permission::Public),
     ("/lab/runs", Permission::Read, Permission::Admin),
     ("/lab/runs/{id}", Permission::Read, Permission::Admin),
+    ("/locks/{*name}", Permission::Read, Permission::WriteFiles),
     ("/machines", Permission::Read, Permission::Admin),
     ("/machines/{id}", Permission::Read, Permission::Admin),
     ("/machines/{id}/drain", Permission::Read, Permission::Admin),
@@ -117,6 +121,7 @@ const ROUTE_PERMISSIONS: [(&str, Permission, Permission); 64] = [
     ("/topology", Permission::Read, Permission::Admin),
     ("/users", Permission::Admin, Permission::Admin),
     ("/users/{name}", Permission::Admin, Permission::Admin),
+    ("/users/{name}/grants", Permission::Admin, Permission::Admin),
     ("/ws", Permission::Read, Permission::Admin),
 ];
 
@@ -168,14 +173,18 @@ struct Actor {
     acts_for: Option<UserId>,
 }
 
+/// Request extension with the other user that the request names in `X-User-Id`.
+#[derive(Debug, Clone)]
+pub(super) struct NamedUser(pub(super) UserId);
+
 impl Actor {
-    /// Returns the identity with which the request runs. Admins may act as any user.
+    /// Returns the identity with which the request runs. Admins act as the user that they name. For anyone else, that user
+    /// only says whose names the request means; see [`crate::middleware::access`].
     fn authorise(&self, permission: Permission, method: &Method) -> Result<SignedIn, ApiError> {
         let mut identity = self.identity.clone();
-        if let Some(user) = &self.acts_for {
-            if identity.role != UserRole::Admin {
-                return Err(ApiError::SomebodyElse(identity.user));
-            }
+        if let Some(user) = &self.acts_for
+            && identity.role == UserRole::Admin
+        {
             identity.user = user.clone();
         }
         if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(method)) {
@@ -257,11 +266,15 @@ impl Authenticator {
         if let Some(user) = self.proxies.user(parts)?
             && bearer(&parts.headers)?.is_none()
         {
-            let vouched_for = self.accounts.vouched_for(user);
-            return vouched_for.map(|identity| Some(Actor { identity, acts_for: None })).map_err(|error| match error {
+            let identity = self.accounts.vouched_for(user).map_err(|error| match error {
                 AccountsError::NoUser(user) => ApiError::NoAccount(user),
                 error => error.into(),
-            });
+            })?;
+            // The proxy may use that header for its own purposes.
+            let accounts = self.accounts.now()?.unwrap_or_default();
+            let named = requested_user(parts).ok().flatten();
+            let acts_for = named.filter(|user| *user != identity.user && accounts.users.contains_key(user));
+            return Ok(Some(Actor { identity, acts_for }));
         }
         if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {
             return Ok(None);
@@ -321,13 +334,17 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
             parts.extensions.insert(identity);
             if let Some(actor) = &actor {
                 parts.extensions.insert(Publisher(actor.identity.user.clone()));
+                if let Some(user) = &actor.acts_for {
+                    parts.extensions.insert(NamedUser(user.clone()));
+                }
             }
             next.run(Request::from_parts(parts, body)).await
         }
         Err(error) => error.into_response(),
     };
+    let owner = response.extensions_mut().remove().map(|Owner(owner)| owner);
     let entry = AuditEntry {
-        acted_for: actor.as_ref().and_then(|actor| actor.acts_for.clone()),
+        acted_for: owner.or_else(|| actor.as_ref()?.acts_for.clone()),
         identity: actor.map(|actor| actor.identity),
         ordered: response.extensions_mut().remove().unwrap_or_default(),
         subject: response.extensions_mut().remove(),
@@ -369,6 +386,10 @@ pub(crate) fn sees_all_files(identity: Option<&SignedIn>) -> bool {
     identity.is_none_or(|identity| Permission::ReadAll.is_granted_to(identity.role))
 }
 
+fn acting_user(parts: &Parts, identity: &SignedIn) -> UserId {
+    parts.extensions.get().map_or(&identity.user, |Owner(owner)| owner).clone()
+}
+
 /// Extractor for the files whose status the caller may read. Access to content requires [`Caller`] instead.
 #[derive(Debug)]
 pub(crate) struct StatusScope(pub(crate) FileScope);
@@ -379,7 +400,7 @@ impl<S: Sync> FromRequestParts<S> for StatusScope {
     fn from_request_parts(parts: &mut Parts, _state: &S) -> impl Future<Output = Result<Self, ApiError>> {
         let scope = match parts.extensions.get::<SignedIn>() {
             Some(identity) if sees_all_files(Some(identity)) => Ok(FileScope::All),
-            Some(identity) => Ok(FileScope::User(identity.user.clone())),
+            Some(identity) => Ok(FileScope::User(acting_user(parts, identity))),
             None => requested_user(parts).map(|user| user.map_or(FileScope::All, FileScope::User)),
         };
         ready(scope.map(Self))
@@ -395,7 +416,7 @@ impl<S: Sync> FromRequestParts<S> for Caller {
 
     fn from_request_parts(parts: &mut Parts, _state: &S) -> impl Future<Output = Result<Self, ApiError>> {
         let user = match parts.extensions.get::<SignedIn>() {
-            Some(signed_in) => Ok(signed_in.user.clone()),
+            Some(identity) => Ok(acting_user(parts, identity)),
             None => requested_user(parts).and_then(|user| user.ok_or(ApiError::MissingUser)),
         };
         ready(user.map(Self))
@@ -449,7 +470,10 @@ impl<S: Sync> FromRequestParts<S> for Sender {
 impl From<AccountsError> for ApiError {
     fn from(error: AccountsError) -> Self {
         match error {
-            AccountsError::NoUser(_) | AccountsError::NoToken(_) => Self::NotFound,
+            AccountsError::NoUser(_) | AccountsError::NoToken(_) | AccountsError::Grant(GrantError::Absent(..)) => {
+                Self::NoSuchAccount(printable(&error.to_string()))
+            }
+            AccountsError::Grant(_) | AccountsError::Token(_) => Self::Invalid(printable(&error.to_string())),
             AccountsError::Taken(_)
             | AccountsError::Removed(_)
             | AccountsError::FirstAdmin

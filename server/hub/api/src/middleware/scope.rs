@@ -34,7 +34,7 @@ impl Rule {
     /// Returns `None` for the routes that are closed to a scoped token, which include any new one.
     fn of(method: &Method, route: &str) -> Option<Self> {
         Some(match (if method == Method::HEAD { "GET" } else { method.as_str() }, route) {
-            ("GET" | "PUT", "/names/{*name}")
+            ("GET" | "PUT", "/names/{*name}" | "/locks/{*name}")
             | ("GET", "/checksums/{*name}" | "/chunks/{*name}" | "/policies/{*name}")
             | ("POST", "/checks/{*name}") => Self::Name,
             ("GET" | "PUT", "/files/{id}")
@@ -115,7 +115,7 @@ impl<S: Sync> FromRequestParts<S> for TokenScope {
 
 fn forbidden(action: &str) -> ApiError {
     let message = format!(
-        "a token that is limited to some names cannot {action}; it can publish, wait, pull, restart and roll back"
+        "a token that is limited to some names cannot {action}; it can publish, wait, pull, restart, roll back and lock"
     );
     ApiError::Rejected(StatusCode::FORBIDDEN, message)
 }

@@ -1,4 +1,4 @@
-//! Routes for the caller's identity, and admin routes for users and tokens.
+//! Routes for the caller's identity, and admin routes for users, grants and tokens.
 //!
 //! The first user must be added with the CLI. Until then the API is unauthenticated, so any client could lock out the
 //! others.
@@ -11,24 +11,23 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use grapevine_base::blocking::spawn_blocking;
-use grapevine_base::clock;
-use grapevine_base::name_filter::NameFilter;
-use grapevine_storage::accounts::scope::Scope;
+use grapevine_storage::accounts::tokens::{TokenTerms, create_token, list_tokens, revoke_token};
 use grapevine_storage::accounts::{
-    AccountRegistry, AccountsError, SignedIn, add_user, create_token, remove_user, revoke_token,
+    AccountRegistry, AccountsError, SignedIn, add_user, change_role, grants, list_users, remove_user,
 };
 use shared::ids::UserId;
-use shared::wire::accounts::{Accounts, NewTokenOut, UserIn, UserOut, UserRole};
+use shared::wire::accounts::{Accounts, Grant, NewTokenOut, Right, RoleIn, UserIn, UserOut, UserRole};
 use shared::wire::identity::{IdentityOut, ScopedTokenIn, ScopedTokenOut};
 
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
-use crate::extract::path::Path;
+use crate::extract::path::{Path, Query};
 use crate::middleware::auth::requested_user;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 
-const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add NAME --role admin` on its machine";
+const NO_ACCOUNTS: &str =
+    "this server has no accounts; on its machine, run `grapevine user add NAME --role admin --data-dir DIR`";
 
 /// Get your user name and role
 #[utoipa::path(get, path = "/me", tag = "accounts",
@@ -38,7 +37,7 @@ const NO_ACCOUNTS: &str = "this server has no accounts; run `grapevine user add 
     ))]
 pub(crate) async fn me(
     State(state): State<AppState>,
-    token: TokenScope,
+    rights: Rights,
     request: Parts,
 ) -> Result<Json<IdentityOut>, ApiError> {
     let identity = request.extensions.get::<SignedIn>();
@@ -51,20 +50,31 @@ pub(crate) async fn me(
     let fleet = state.swarm.fleet();
     let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
     let demo = state.swarm.workload().get().is_some();
-    let scoped = token.is_limited();
+    let scoped = rights.token.is_limited();
+    let grants = rights.grants().to_vec();
     let downloads = state.config.downloads.is_some();
-    Ok(Json(IdentityOut { user, role, reads_only, authenticated, no_experiments, cluster, scoped, demo, downloads }))
+    Ok(Json(IdentityOut {
+        user,
+        role,
+        reads_only,
+        authenticated,
+        no_experiments,
+        cluster,
+        scoped,
+        grants,
+        demo,
+        downloads,
+    }))
 }
 
 /// List users
 #[utoipa::path(get, path = "/users", tag = "accounts",
     responses(
-        (status = 200, description = "The users and their roles", body = Vec<UserOut>),
+        (status = 200, description = "The users with their roles and grants", body = Vec<UserOut>),
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn users(State(state): State<AppState>) -> Result<Json<Vec<UserOut>>, ApiError> {
-    let accounts = accounts(&state)?;
-    Ok(Json(accounts.users.iter().map(|(name, role)| UserOut { name: name.to_string(), role: *role }).collect()))
+    Ok(Json(list_users(&*accounts(&state)?)))
 }
 
 /// Add a user
@@ -80,13 +90,75 @@ pub(crate) async fn add(
 ) -> Result<(StatusCode, Json<UserOut>), ApiError> {
     let UserIn { name, role, reuse_name } = body?.0;
     let user: UserId = name.parse()?;
-    change(&state, move |at| add_user(at, &user, role, reuse_name)).await?;
-    Ok((StatusCode::CREATED, Json(UserOut { name, role })))
+    edit(&state, move |at| add_user(at, &user, role, reuse_name)).await?;
+    Ok((StatusCode::CREATED, Json(UserOut { name, role, grants: Vec::new() })))
+}
+
+/// Change a user's role
+#[utoipa::path(patch, path = "/users/{name}", tag = "accounts", operation_id = "change_user", request_body = RoleIn,
+    params(("name" = String, Path, description = "User name")),
+    responses(
+        (status = 200, description = "The user", body = UserOut),
+        (status = 404, description = "User not found"),
+        (status = 409, description = "The user is the last admin, or the server has no accounts"),
+        (status = 422, description = "Invalid role, or unknown field"),
+    ))]
+pub(crate) async fn change(
+    State(state): State<AppState>,
+    Path(name): Path<String>,
+    body: Result<JsonBody<RoleIn>, ApiError>,
+) -> Result<Json<UserOut>, ApiError> {
+    let user = user_in_path(&name)?;
+    let role = body?.0.role;
+    edit(&state, move |at| change_role(at, &user, role)).await.map(Json)
+}
+
+/// Grant a user a right
+///
+/// Replaces any other right that the user has on the same pattern. A wildcard never matches a fleet configuration.
+#[utoipa::path(post, path = "/users/{name}/grants", tag = "accounts", request_body = Grant,
+    params(("name" = String, Path, description = "User name")),
+    responses(
+        (status = 200, description = "The user, with all grants", body = UserOut),
+        (status = 404, description = "User not found"),
+        (status = 409, description = "This server has no accounts"),
+        (status = 422, description = "The right or the pattern is invalid, or the user's role is not `user`"),
+    ))]
+pub(crate) async fn grant(
+    State(state): State<AppState>,
+    Path(name): Path<String>,
+    body: Result<JsonBody<Grant>, ApiError>,
+) -> Result<Json<UserOut>, ApiError> {
+    let user = user_in_path(&name)?;
+    let grant = body?.0;
+    edit(&state, move |at| grants::grant(at, &user, grant)).await.map(Json)
+}
+
+/// Revoke a grant
+///
+/// Takes effect on the next request, and within two seconds on open event streams and waits.
+#[utoipa::path(delete, path = "/users/{name}/grants", tag = "accounts",
+    params(("name" = String, Path, description = "User name"),
+        ("right" = Right, Query, description = "The right, as it was granted"),
+        ("pattern" = String, Query, description = "The pattern, as it was granted")),
+    responses(
+        (status = 200, description = "The user, with the remaining grants", body = UserOut),
+        (status = 404, description = "The user does not exist, or has no such grant"),
+        (status = 409, description = "This server has no accounts"),
+        (status = 422, description = "A parameter is missing, invalid or unknown"),
+    ))]
+pub(crate) async fn revoke_grant(
+    State(state): State<AppState>,
+    Path(name): Path<String>,
+    Query(grant): Query<Grant>,
+) -> Result<Json<UserOut>, ApiError> {
+    let user = user_in_path(&name)?;
+    edit(&state, move |at| grants::revoke(at, &user, grant)).await.map(Json)
 }
 
 /// Remove a user
 ///
-/// Revokes the user's tokens and keeps their files.
+/// Revokes the user's tokens and grants, and keeps their files.
 #[utoipa::path(delete, path = "/users/{name}", tag = "accounts", params(("name" = String, Path, description = "User name")),
     responses(
         (status = 204, description = "User removed"),
@@ -94,8 +166,8 @@ pub(crate) async fn add(
         (status = 409, description = "The user is the last admin, or the server has no accounts"),
     ))]
 pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<String>) -> Result<StatusCode, ApiError> {
-    let user: UserId = name.parse().map_err(|_not_a_name| ApiError::NotFound)?;
-    change(&state, move |at| remove_user(at, &user)).await?;
+    let user = user_in_path(&name)?;
+    edit(&state, move |at| remove_user(at, &user)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -108,17 +180,7 @@ pub(crate) async fn remove(State(state): State<AppState>, Path(name): Path<Strin
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn tokens(State(state): State<AppState>) -> Result<Json<Vec<ScopedTokenOut>>, ApiError> {
-    let accounts = accounts(&state)?;
-    let tokens = accounts.tokens.iter().map(|(id, token)| ScopedTokenOut {
-        names: Scope::of(token).map(|scope| scope.patterns),
-        id: id.clone(),
-        user: token.user.to_string(),
-        reads_only: token.reads_only,
-        created_at: clock::rfc3339(token.created_ms),
-        expires_at: token.expires_ms.map(clock::rfc3339),
-        used_at: token.used_ms.map(clock::rfc3339),
-    });
-    Ok(Json(tokens.collect()))
+    Ok(Json(list_tokens(&*accounts(&state)?)))
 }
 
 /// Create a token
@@ -135,18 +197,15 @@ pub(crate) async fn create(
     State(state): State<AppState>,
     body: Result<JsonBody<ScopedTokenIn>, ApiError>,
 ) -> Result<(StatusCode, Json<NewTokenOut>), ApiError> {
-    let ScopedTokenIn { user, reads_only, valid_s, names } = body?.0;
+    let ScopedTokenIn { user, reads_only, valid_s, names, description } = body?.0;
     if names.as_ref().is_some_and(Vec::is_empty) {
         return Err(ApiError::Invalid("`names` is empty; omit it for a token that reaches every name".to_owned()));
     }
-    let names = names.unwrap_or_default();
-    for pattern in &names {
-        NameFilter::parse(pattern).map_err(|error| ApiError::Invalid(format!("`names`: {error}")))?;
-    }
+
     let user: UserId = user.parse()?;
-    let token = change(&state, move |at| {
-        create_token(at, &user, reads_only, valid_s.map(|valid_s| Duration::from_secs(valid_s.get())), names)
-    });
+    let lifetime = valid_s.map(|valid_s| Duration::from_secs(valid_s.get()));
+    let terms = TokenTerms { reads_only, lifetime, patterns: names.unwrap_or_default(), description };
+    let token = edit(&state, move |at| create_token(at, &user, terms));
     Ok((StatusCode::CREATED, Json(NewTokenOut { token: token.await? })))
 }
 
@@ -159,8 +218,12 @@ pub(crate) async fn create(
         (status = 409, description = "This server has no accounts"),
     ))]
 pub(crate) async fn revoke(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    change(&state, move |at| revoke_token(at, &id)).await?;
+    edit(&state, move |at| revoke_token(at, &id)).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn user_in_path(name: &str) -> Result<UserId, ApiError> {
+    name.parse().map_err(|_not_a_name| ApiError::NotFound)
 }
 
 /// Returns the current accounts, or 409 if the server has none.
@@ -168,7 +231,7 @@ fn accounts(state: &AppState) -> Result<Arc<Accounts>, ApiError> {
     state.accounts.now()?.ok_or_else(|| ApiError::Conflict(NO_ACCOUNTS.to_owned()))
 }
 
-async fn change<T: Send + 'static>(
+async fn edit<T: Send + 'static>(
     state: &AppState,
     change: impl FnOnce(&AccountRegistry) -> Result<T, AccountsError> + Send + 'static,
 ) -> Result<T, ApiError> {

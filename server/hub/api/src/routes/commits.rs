@@ -8,12 +8,14 @@ use axum::http::{Response, StatusCode};
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_storage::store::error::StoreError;
 
+use shared::wire::accounts::Right;
+
 use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::Caller;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::routes::files::respond;
 
 /// Get the outcome of a request by its idempotency key
@@ -32,7 +34,7 @@ use crate::routes::files::respond;
 pub(crate) async fn outcome(
     State(state): State<AppState>,
     Caller(user): Caller,
-    scope: TokenScope,
+    rights: Rights,
     Path(key): Path<String>,
 ) -> Result<Response<Body>, ApiError> {
     // PostgreSQL rejects some other text.
@@ -43,12 +45,13 @@ pub(crate) async fn outcome(
     if state.keys.is_taken(&user, &key) {
         return Err(ApiError::KeyAtWork);
     }
+    let is_own = !rights.token.is_limited() && rights.identity.as_ref().is_none_or(|caller| caller.user == user);
     let outcome = match state.store.outcome(user, key).await {
-        // As on the other routes, a deleted file is in no token's scope.
-        Err(StoreError::KeySpent) if scope.is_limited() => return Err(ApiError::NotFound),
+        // As on the other routes, no scope or grant covers a deleted file.
+        Err(StoreError::KeySpent) if !is_own => return Err(ApiError::NotFound),
         outcome => outcome?,
     };
-    if !scope.has(&outcome.file) {
+    if !rights.may_on_file(Right::Operate, &outcome.file) {
         return Err(ApiError::NotFound);
     }
     let subject = Subject::of(&outcome.file);

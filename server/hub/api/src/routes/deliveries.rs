@@ -23,7 +23,6 @@ use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::auth::StatusScope;
 use crate::middleware::rights::Rights;
-use crate::middleware::scope::TokenScope;
 use crate::{AppState, file_cursor, file_id, rollout_view};
 
 /// Bounds how long one request occupies a connection.
@@ -62,7 +61,7 @@ pub(crate) struct DeliveryQuery {
 pub(crate) async fn get(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
-    rights: Rights,
+    mut rights: Rights,
     Path(id): Path<String>,
     Query(DeliveryQuery { version, wait, accept_legacy }): Query<DeliveryQuery>,
 ) -> Result<Json<DeliveryOut>, ApiError> {
@@ -95,9 +94,7 @@ pub(crate) async fn get(
             () = sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)) => {}
             () = shutdown.cancelled() => {}
         }
-        if !state.accounts.lets_stay(rights.identity.as_ref()) {
-            return Err(ApiError::WrongToken);
-        }
+        rights.renew(&state.accounts)?;
     }
 }
 
@@ -162,7 +159,7 @@ pub(crate) struct DeliveriesQuery {
 pub(crate) async fn list(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
-    token: TokenScope,
+    rights: Rights,
     Query(DeliveriesQuery { limit, after, name, complete, expected, failed }): Query<DeliveriesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(limit)?;
@@ -171,13 +168,15 @@ pub(crate) async fn list(
     let known_complete = (complete == Some(false)).then(|| state.swarm.fleet().known_complete());
     let may_have_failed = (failed == Some(true)).then(|| state.swarm.fleet().may_have_failed());
     while deliveries.len() <= page_size {
-        let files = state.store.list_in(scope.clone(), name.clone(), after, SCAN_BATCH).await?;
+        let mut files = state.store.list_in(rights.widen(scope.clone()), name.clone(), after, SCAN_BATCH).await?;
         let Some(last) = files.last() else { break };
         after = Some(last.id.clone());
+        rights.retain_visible(&state.store, &mut files, |file| file).await?;
+
         let files =
             files.into_iter().filter(|file| !known_complete.as_ref().is_some_and(|is_complete| is_complete(file)));
         let files = files.filter(|file| may_have_failed.as_ref().is_none_or(|is_wanted| is_wanted(file)));
-        let batch = files.filter(|file| token.has(file)).map(|file| state.swarm.fleet().delivery_summary(&file));
+        let batch = files.map(|file| state.swarm.fleet().delivery_summary(&file));
         let wanted = batch.filter(|delivery| complete.is_none_or(|complete| delivery.complete == complete));
         let wanted = wanted.filter(|delivery| expected.is_none_or(|expected| (delivery.expected > 0) == expected));
         let wanted = wanted.filter(|delivery| failed.is_none_or(|failed| (delivery.counts.failed > 0) == failed));

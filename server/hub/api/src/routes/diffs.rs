@@ -10,14 +10,15 @@ use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_fleet::followers::Follower;
 use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::store::NewContent;
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::readers::Readers;
 use serde::Deserialize;
 use shared::content::manifest::Manifest;
 use shared::format::printable;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::directory::DirectoryError;
-use shared::wire::labels::Labels;
 use utoipa::IntoParams;
 
 use crate::diff::{Side, compare};
@@ -50,7 +51,7 @@ pub(crate) struct DiffQuery {
 /// Compare two versions
 ///
 /// Lists the added, removed and changed entries, with a unified diff of small text files. Requires the same access as a
-/// download. Only the owner can compare the candidate of a staged rollout. The lines of a confidential name are omitted.
+/// download. A share does not cover the candidate of a staged rollout. The lines of a confidential name are omitted.
 #[utoipa::path(get, path = "/files/{id}/diff", tag = "files", security(("user" = [])),
     params(("id" = String, Path, description = "File ID"), DiffQuery),
     responses(
@@ -84,7 +85,7 @@ pub(crate) async fn preview(
     state: &AppState,
     name: &QualifiedName,
     upload: StagedBlob,
-    new_readers: Option<Labels>,
+    new_readers: Readers,
     DryRun { predictor, audience }: DryRun,
 ) -> Result<Response<Body>, ApiError> {
     let latest = match state.store.named(name.clone()).await {
@@ -92,8 +93,9 @@ pub(crate) async fn preview(
         found => Some(found?),
     };
     let readers = match (new_readers, &latest) {
-        (None, Some(latest)) => state.store.readers(latest.id.clone()).await?,
-        (readers, _) => readers,
+        (Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels), _) => Some(labels),
+        (Readers::Inherit, Some(latest)) => state.store.readers(latest.id.clone()).await?,
+        (Readers::Inherit, None) => None,
     };
 
     let followers =
@@ -130,17 +132,17 @@ pub(crate) async fn preview(
 pub(crate) async fn refuse_misplaced(
     state: &AppState,
     name: &QualifiedName,
-    upload: StagedBlob,
+    upload: NewContent,
     predictor: Option<Predictor>,
-) -> Result<StagedBlob, ApiError> {
+) -> Result<NewContent, ApiError> {
     let Some(Predictor { find_misplaced, .. }) = predictor else { return Ok(upload) };
-    if !state.swarm.fleet().has_followers(name) {
+    if upload.content_type != shared::wire::directory::MEDIA_TYPE || !state.swarm.fleet().has_followers(name) {
         return Ok(upload);
     }
 
     let _memory = memory::reserve(DIFF_BYTES).await?;
     let search = move || {
-        let side = Side::open(upload.open().map_err(DirectoryError::Io)?, None, "")?;
+        let side = Side::open(upload.received.open().map_err(DirectoryError::Io)?, None, "")?;
         find_misplaced(Archive(side)).map(|problem| (upload, problem))
     };
     match spawn_blocking(search).await?? {

@@ -2,11 +2,10 @@
 
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Extension, State};
+use axum::extract::State;
 use axum::http::Response;
 use axum::response::IntoResponse as _;
 use grapevine_base::events::format::StreamFormat;
-use grapevine_storage::accounts::SignedIn;
 use serde::Deserialize;
 use shared::wire::event::{Event, TOPICS};
 use shared::wire::release_event::{LogEntry, LogFilter};
@@ -16,7 +15,7 @@ use crate::MonitorState;
 use crate::error::ApiError;
 use crate::extract::path::Query;
 use crate::headers::pagination;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::visibility::Visibility;
 
 /// Query parameters for listing events.
@@ -54,15 +53,14 @@ pub(crate) struct EventsQuery {
     ))]
 pub(crate) async fn list(
     State(state): State<MonitorState>,
-    identity: Option<Extension<SignedIn>>,
-    scope: TokenScope,
+    rights: Rights,
     Query(query): Query<EventsQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(query.limit)?;
     let filter = query.filter()?;
     // Both lists end at the same event, even if more arrive meanwhile.
     let before = query.before.unwrap_or(u64::MAX).min(state.hub.read(|overview| overview.seq + 1));
-    let visibility = Visibility::for_client(&state, identity.as_deref(), scope);
+    let visibility = Visibility::for_client(&state, &rights);
     let recorded = visibility.for_recorded(&state.hub).await?;
     let is_listed = |event: &Event| query.format.includes(event) && !event.is_hidden();
     let matches = |event: &Event| is_listed(event) && filter.matches(event) && recorded.is_visible(event);

@@ -15,6 +15,7 @@ use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use serde::{Deserialize, Serialize};
 use shared::ids::UserId;
+use shared::wire::accounts::Right;
 use shared::wire::rest::{FileOrder, FileOut};
 use utoipa::{IntoParams, ToSchema};
 
@@ -25,6 +26,7 @@ use crate::extract::path::{Path, Query};
 use crate::headers::{idempotency, pagination, preconditions};
 use crate::middleware::audit::{Ordered, Subject};
 use crate::middleware::auth::{Caller, Publisher};
+use crate::middleware::rights::Rights;
 use crate::middleware::scope::TokenScope;
 use crate::{AppState, etag, file_cursor, file_id, publishing, rollout_view};
 
@@ -142,6 +144,9 @@ pub(crate) struct ReplaceQuery {
     /// Let a file replace a deployed directory.
     #[serde(default)]
     allow_kind_change: bool,
+    /// Publish the content although the artifact is locked.
+    #[serde(default)]
+    despite_lock: bool,
     /// Bypass the stages of the file's policy.
     #[serde(default)]
     now: bool,
@@ -182,18 +187,20 @@ pub(crate) struct ReplaceQuery {
 pub(crate) async fn replace(
     State(state): State<AppState>,
     Caller(user): Caller,
-    (publisher, scope): (Publisher, TokenScope),
+    (publisher, rights): (Publisher, Rights),
     Path(id): Path<String>,
-    Query(ReplaceQuery { again, allow_empty, allow_kind_change, now, message }): Query<ReplaceQuery>,
+    Query(ReplaceQuery { again, allow_empty, allow_kind_change, despite_lock, now, message }): Query<ReplaceQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response<Body>, ApiError> {
     let note = publisher.note(message.as_deref())?;
-    scope.forbid("bypass the stages", now)?;
+    rights.token.forbid("bypass the stages", now)?;
+    rights.token.forbid("override a lock", despite_lock)?;
     let file = owned_file(&state, &id, &user).await?;
     let staging = if now { Staging::Bypass } else { Staging::Obey };
     let precondition = preconditions::optional(&headers);
-    let allows = Allowances { withdrawn: again, kind_change: allow_kind_change, empty: allow_empty };
+    let allows =
+        Allowances { withdrawn: again, kind_change: allow_kind_change, empty: allow_empty, locked: despite_lock };
     let request = Request { precondition, staging, note, allows, ..Request::new(user, Target::File(file.id.clone())) };
     publishing::run(state, request, headers, async move |state, request, headers| {
         // Reject the request before reading the body if possible.
@@ -204,7 +211,10 @@ pub(crate) async fn replace(
         }
         let new = multipart::receive(&state, &headers, body).await?;
         // The policy stays with the file, so a rename would free the name from its stages.
-        scope.forbid("rename a file", nfc(&new.name) != nfc(&file.name))?;
+        if nfc(&new.name) != nfc(&file.name) {
+            rights.token.forbid("rename a file", true)?;
+            rights.require(Right::Own, &file.owner, &file.name)?;
+        }
         let committed = publishing::commit(&state, request, new.into()).await?;
         Ok(respond(&state, committed, &[], |published| published.file))
     })

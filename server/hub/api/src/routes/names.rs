@@ -1,4 +1,4 @@
-//! Routes to publish, download, list and delete the caller's files by name.
+//! Routes to publish, download, list and delete files by name. The owner is the user in `X-User-Id`, or else the caller.
 
 use std::convert::identity;
 use std::time::Duration;
@@ -24,6 +24,7 @@ use grapevine_storage::store::metadata::{DEFAULT_MEDIA_TYPE, FileRecord};
 use grapevine_storage::store::readers::Readers;
 use serde::Deserialize;
 use shared::ids::UserId;
+use shared::wire::accounts::Right;
 use shared::wire::delta_upload;
 use shared::wire::directory::{self, DirectoryError};
 use shared::wire::labels::Labels;
@@ -38,7 +39,7 @@ use crate::extract::{delta, lanes, raw};
 use crate::fleet_preview::DryRun;
 use crate::headers::{pagination, preconditions};
 use crate::middleware::auth::{Caller, Publisher};
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::routes::download::{VersionQuery, download_file};
 use crate::routes::files::{describe_latest, respond};
 use crate::routes::{diffs, sets};
@@ -64,6 +65,9 @@ pub(crate) struct PublishQuery {
     /// Publish the content although a rollback has withdrawn it.
     #[serde(default)]
     again: bool,
+    /// Publish the content although the name is locked.
+    #[serde(default)]
+    despite_lock: bool,
     /// Bypass the stages of the name's policy.
     #[serde(default)]
     now: bool,
@@ -93,6 +97,9 @@ pub(crate) struct CheckQuery {
     again: bool,
     /// As for the upload.
     #[serde(default)]
+    despite_lock: bool,
+    /// As for the upload.
+    #[serde(default)]
     now: bool,
     /// As for the upload.
     message: Option<String>,
@@ -108,7 +115,7 @@ pub(crate) struct CheckQuery {
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "only describes the OpenAPI schema")]
-enum PublishOrDiff {
+pub(super) enum PublishOrDiff {
     Published(Box<PublishOut>),
     DryRun(DiffOut),
     ForSet(MemberIn),
@@ -144,7 +151,7 @@ enum PublishOrDiff {
             headers(("location" = String, description = "The rollout's path"))),
         (status = 204, description = "The request was a further lane of an upload, whose lane 0 gets the result"),
         (status = 400, description = "Partial body, or digest mismatch"),
-        (status = 409, description = "The content was withdrawn, only one of it and the deployed version is a directory, \
+        (status = 409, description = "The name is locked, the content was withdrawn, only one of it and the deployed version is a directory, \
             the peers have this name from another server, a new name spells another artifact's `OWNER/NAME`, a delta refers to an unknown chunk, no \
             online machine could try a candidate, the name cannot get these readers, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
@@ -159,7 +166,7 @@ enum PublishOrDiff {
 pub(crate) async fn publish(
     State(state): State<AppState>,
     Caller(user): Caller,
-    (publisher, scope, preview): (Publisher, TokenScope, DryRun),
+    (publisher, rights, preview): (Publisher, Rights, DryRun),
     Path(name): Path<String>,
     Query(query): Query<PublishQuery>,
     headers: HeaderMap,
@@ -169,7 +176,7 @@ pub(crate) async fn publish(
     let Some(body) = lanes::join(&name, &headers, body).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
-    let request = parse_request(&state, &name, (publisher, scope), &query, &headers)?;
+    let request = parse_request(&state, &name, (publisher, rights), &query, &headers)?;
     // After a disconnect, the task keeps a partial delta, or publishes content that is complete.
     publishing::run(state, request, headers, |state, request, headers| {
         receive_and_publish(state, name, request, query, preview, headers, body)
@@ -195,12 +202,12 @@ pub(crate) async fn publish(
 pub(crate) async fn check(
     State(state): State<AppState>,
     Caller(user): Caller,
-    sender: (Publisher, TokenScope),
+    sender: (Publisher, Rights),
     Path(name): Path<String>,
-    Query(CheckQuery { again, now, message, supersedes, readers, content_hash }): Query<CheckQuery>,
+    Query(CheckQuery { again, despite_lock, now, message, supersedes, readers, content_hash }): Query<CheckQuery>,
     headers: HeaderMap,
 ) -> Result<StatusCode, ApiError> {
-    let query = PublishQuery { again, now, message, supersedes, readers, ..PublishQuery::default() };
+    let query = PublishQuery { again, despite_lock, now, message, supersedes, readers, ..PublishQuery::default() };
     let request = parse_request(&state, &qualify(user, &name)?, sender, &query, &headers)?;
     let hash = content_hash.as_deref().map(str::parse).transpose()?;
     let tasks = state.tasks.clone();
@@ -211,11 +218,12 @@ pub(crate) async fn check(
 fn parse_request(
     state: &AppState,
     name: &QualifiedName,
-    (publisher, scope): (Publisher, TokenScope),
+    (publisher, rights): (Publisher, Rights),
     query: &PublishQuery,
     headers: &HeaderMap,
 ) -> Result<Request, ApiError> {
-    scope.forbid("bypass the stages", query.now)?;
+    rights.token.forbid("bypass the stages", query.now)?;
+    rights.token.forbid("override a lock", query.despite_lock)?;
     if query.for_set && query.readers.is_some() {
         return Err(ApiError::Invalid(
             "each name of a set keeps its readers; change them in a push of that name alone".to_owned(),
@@ -223,7 +231,8 @@ fn parse_request(
     }
     let labels = query.readers.as_deref().map(str::parse::<Labels>).transpose();
     let labels = labels.map_err(|error| ApiError::Invalid(format!("invalid `readers`: {error}")))?;
-    let readers = labels.map_or(Readers::Inherit, if scope.is_limited() { Readers::Exactly } else { Readers::Set });
+    let may_change_readers = rights.may(Right::Own, name) && !rights.token.is_limited();
+    let readers = labels.map_or(Readers::Inherit, if may_change_readers { Readers::Set } else { Readers::Exactly });
     check_confidentiality(state, &readers)?;
     Ok(Request {
         user: name.owner.clone(),
@@ -239,7 +248,12 @@ fn parse_request(
         key: None,
         is_deployed: false,
         is_name_deployed: false,
-        allows: Allowances { withdrawn: query.again, kind_change: query.allow_kind_change, empty: query.allow_empty },
+        allows: Allowances {
+            withdrawn: query.again,
+            kind_change: query.allow_kind_change,
+            empty: query.allow_empty,
+            locked: query.despite_lock,
+        },
     })
 }
 
@@ -267,17 +281,6 @@ async fn receive_and_publish(
     if !allow_empty && entries.unwrap_or(received.size_bytes) == 0 {
         return Err(ApiError::Invalid("the content is empty; add ?allow_empty=true to publish it".to_owned()));
     }
-    if dry_run {
-        let readers = match request.readers {
-            Readers::Inherit => None,
-            Readers::Set(labels) | Readers::Exactly(labels) | Readers::Within(labels) => Some(labels),
-        };
-        return diffs::preview(&state, &name, received, readers, preview).await;
-    }
-    let received = match entries {
-        Some(_) => diffs::refuse_misplaced(&state, &name, received, preview.predictor).await?,
-        None => received,
-    };
     let content_type = match entries {
         None if is_repeat => directory::MEDIA_TYPE.to_owned(),
         Some(_) => directory::MEDIA_TYPE.to_owned(),
@@ -288,11 +291,18 @@ async fn receive_and_publish(
     };
     let is_large = received.size_bytes > MAX_LAZY_DIGEST_BYTES && received.path().is_file();
     let new = NewContent { name: name.name.to_string(), content_type, received };
-    if let Some(latest) = member {
-        let content_hash = new.received.hash.to_string();
-        state.store.park(latest, new).await?;
-        return Ok(Json(MemberIn { name: name.to_string(), content_hash, if_version: None }).into_response());
+    if dry_run {
+        return diffs::preview(&state, &name, new.received, request.readers, preview).await;
     }
+
+    let new = diffs::refuse_misplaced(&state, &name, new, preview.predictor).await?;
+    if let Some(latest) = member {
+        let content_hash = Some(new.received.hash.to_string());
+        state.store.park(latest, new).await?;
+        let member = MemberIn { name: name.to_string(), content_hash, source: None, if_version: None };
+        return Ok(Json(member).into_response());
+    }
+
     let committed = publishing::commit(&state, request, new.into()).await?;
     if is_large {
         state.tasks.spawn(state.tasks.token().clone().run_until_cancelled_owned(digest_later(state.clone(), name)));
@@ -418,8 +428,9 @@ pub(crate) struct NamesQuery {
     name: Option<String>,
 }
 
-/// List your names
+/// List names
 ///
+/// Lists your names or, with `X-User-Id`, those of that user which you may see.
 /// Returns the latest version of the file that each name refers to, sorted by name. The `Link` header points to the
 /// next page.
 #[utoipa::path(get, path = "/names", tag = "names", security(("user" = [])), params(NamesQuery),
@@ -430,23 +441,33 @@ pub(crate) struct NamesQuery {
 pub(crate) async fn list_names(
     State(state): State<AppState>,
     Caller(user): Caller,
-    scope: TokenScope,
+    rights: Rights,
     Query(NamesQuery { limit, after, prefix, name }): Query<NamesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(limit)?;
     let prefix = prefix.map(|prefix| nfc(&prefix).into_owned());
-    let mut files = if let Some(name) = name {
+    let mut files = Vec::new();
+    if let Some(name) = name {
         match state.store.named(qualify(user, &name)?).await {
-            Err(StoreError::NotFound) => Vec::new(),
-            found => Vec::from_iter(Some(found?).filter(|file| scope.has(file))),
+            Err(StoreError::NotFound) => {}
+            found => files.push(found?),
         }
+        rights.retain_visible(&state.store, &mut files, |file| file).await?;
     } else {
-        let page = |last: Option<FileRecord>| {
-            let after = last.map(|last| last.name).or_else(|| after.clone()).unwrap_or_default();
-            state.store.names(user.clone(), prefix.clone().unwrap_or_default(), after, limit + 1)
-        };
-        scope.collect(limit + 1, page).await?
-    };
+        let mut after = after.unwrap_or_default();
+        while files.len() <= limit as usize {
+            let mut page =
+                state.store.names(user.clone(), prefix.clone().unwrap_or_default(), after, limit + 1).await?;
+            let last = page.get(limit as usize).map(|last| last.name.clone());
+            rights.retain_visible(&state.store, &mut page, |file| file).await?;
+            files.extend(page);
+
+            let Some(last) = last else { break };
+            after = last;
+        }
+        files.truncate(limit as usize + 1);
+    }
+
     let link = pagination::paginate(&mut files, limit, |last: &FileRecord| {
         let rest = [("prefix", prefix.as_deref()), ("after", Some(last.name.as_str()))];
         format!("/names?limit={limit}{}", rest.map(|(name, value)| pagination::parameter(name, value)).concat())

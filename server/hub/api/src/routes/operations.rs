@@ -65,7 +65,7 @@ pub(crate) struct OperationQuery {
 
 /// List operations
 ///
-/// Returns the pushes, rollbacks, restarts, drains, holds and changes of policy that you may see, newest first. The latest
+/// Returns the pushes, rollbacks, restarts, drains, holds, locks and changes of policy that you may see, newest first. The latest
 /// 1,000 of each artifact, service and machine are kept. The `Link` header points to the next page.
 #[utoipa::path(get, path = "/operations", tag = "rollouts", operation_id = "list_operations", security((), ("user" = [])),
     params(OperationsQuery),
@@ -83,7 +83,8 @@ pub(crate) async fn list(
     let limit = pagination::limit(query.limit)?;
     let topics = topics(&state, &rights, &query)?;
     let mut before = query.before.as_deref().map(parse_id).transpose()?;
-    let access = Access::new(&state, &rights);
+    let services = state.swarm.fleet().service_names();
+    let access = Access { rights: &rights, services: &services };
 
     let mut records = Vec::new();
     let mut batch_size = limit + 1;
@@ -138,18 +139,19 @@ pub(crate) async fn list(
     ))]
 pub(crate) async fn get(
     State(state): State<AppState>,
-    rights: Rights,
+    mut rights: Rights,
     Path(id): Path<String>,
     Query(OperationQuery { wait }): Query<OperationQuery>,
 ) -> Result<Json<OperationOut>, ApiError> {
     let deadline = Instant::now() + wait.as_deref().map_or(Ok(Duration::ZERO), parse_wait)?;
     let id = id.parse().map_err(|_invalid| ApiError::NotFound)?;
-    let access = Access::new(&state, &rights);
+    let services = state.swarm.fleet().service_names();
     let shutdown = state.tasks.token();
     let mut decisions = state.swarm.fleet().decisions();
 
     loop {
         decisions.mark_unchanged();
+        let access = Access { rights: &rights, services: &services };
         let case = Some(state.store.operation(id).await?).filter(|it| access.may_see(&it.record.operation));
         let case = case.ok_or(ApiError::NotFound)?;
 
@@ -166,9 +168,7 @@ pub(crate) async fn get(
             () = sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)) => {}
             () = shutdown.cancelled() => {}
         }
-        if !state.accounts.lets_stay(rights.identity.as_ref()) {
-            return Err(ApiError::WrongToken);
-        }
+        rights.renew(&state.accounts)?;
     }
 }
 
@@ -235,14 +235,10 @@ fn topics(state: &AppState, rights: &Rights, query: &OperationsQuery) -> Result<
 /// Decides which operations a caller may see: those on its artifacts, on their services, and on any machine.
 struct Access<'a> {
     rights: &'a Rights,
-    services: BTreeMap<String, BTreeSet<QualifiedName>>,
+    services: &'a BTreeMap<String, BTreeSet<QualifiedName>>,
 }
 
-impl<'a> Access<'a> {
-    fn new(state: &AppState, rights: &'a Rights) -> Self {
-        Self { rights, services: state.swarm.fleet().service_names() }
-    }
-
+impl Access<'_> {
     fn may_see(&self, operation: &Operation) -> bool {
         match &operation.service {
             // A service that has been removed has no names left.

@@ -177,7 +177,7 @@ pub(crate) struct StagesQuery {
 pub(crate) async fn get_stages(
     State(state): State<AppState>,
     StatusScope(scope): StatusScope,
-    rights: Rights,
+    mut rights: Rights,
     Path(id): Path<String>,
     headers: HeaderMap,
     Query(query): Query<StagesQuery>,
@@ -211,9 +211,7 @@ pub(crate) async fn get_stages(
             () = sleep_until(due.min(now + POLL_INTERVAL)) => {}
             () = shutdown.cancelled() => {}
         }
-        if !state.accounts.lets_stay(rights.identity.as_ref()) {
-            return Err(ApiError::WrongToken);
-        }
+        rights.renew(&state.accounts)?;
     }
 }
 
@@ -252,7 +250,7 @@ pub(crate) struct SeenQuery {
     responses(
         (status = 200, description = "The rollout", body = StagesOut),
         (status = 400, description = "The action does not exist"),
-        (status = 403, description = "Only the owner may control the rollout"),
+        (status = 403, description = "You may not operate the artifact, or another member of its set"),
         (status = 409, description = "No rollout is open. `abort` still succeeds after an abort, and `resume` after a promotion to the latest version"),
         (status = 412, description = "Another rollout has begun since `if_changed_at`"),
         (status = 422, description = "`now` is invalid, or the action is not `abort`"),

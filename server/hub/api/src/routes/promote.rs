@@ -4,7 +4,7 @@ use std::convert::identity;
 
 use axum::body::Body;
 use axum::extract::State;
-use axum::http::{HeaderMap, Response, StatusCode};
+use axum::http::{HeaderMap, Response, StatusCode, header};
 use grapevine_base::names::{QualifiedName, name_key};
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_control::wire::releases::{Note, Origin, PromoteIn};
@@ -16,91 +16,134 @@ use grapevine_storage::store::precondition::{Precondition, Versions};
 use grapevine_storage::store::readers::Readers;
 use grapevine_storage::store::releases::Release;
 use grapevine_storage::store::status::FileScope;
-use shared::ids::Version;
+use shared::ids::{FileId, UserId, Version};
+use shared::wire::accounts::Right;
 use shared::wire::directory::MEDIA_TYPE;
 
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
 use crate::extract::path::{Path, Query};
+use crate::fleet_preview::DryRun;
+use crate::headers::preconditions;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::rights::Rights;
-use crate::middleware::scope::TokenScope;
 use crate::routes::files::{owned_file, respond};
+use crate::routes::names::PublishOrDiff;
 use crate::routes::policies::SeenQuery;
-use crate::routes::sets;
-use crate::routes::versions::check_default_source;
+use crate::routes::versions::{check_default_source, refuse_exposed};
+use crate::routes::{diffs, sets};
 use crate::{AppState, file_id, memory, publishing};
 
 /// Publish a version under another name
 ///
-/// Publishes the content of a version that you can read under one of your names, without an upload. It obeys that name's
-/// policy, and a new name inherits the source's readers. Creates no version if the name already has the content, so the
+/// Publishes the content of a version that you may download under a name that you may publish, without an upload. It obeys that name's
+/// policy and lock, and a new name inherits the source's readers. Creates no version if the name already has the content, so the
 /// request is safe to repeat.
 #[utoipa::path(post, path = "/files/{id}/promote", tag = "names", security(("user" = [])),
     params(("id" = String, Path, description = "ID of the source file"),
-        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"), SeenQuery),
+        ("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat; see `GET /commits/{key}`"),
+        ("if-match" = Option<String>, Header, description = "The expected `ETag` of the target, a list of them, or `*`"),
+        ("if-none-match" = Option<String>, Header, description = "`*` to fail if the target exists"), SeenQuery),
     request_body = PromoteIn,
     responses(
-        (status = 200, description = "Version added, or content unchanged", body = PublishOut,
+        (status = 200, description = "Version added, content unchanged, or the result of `dry_run`", body = inline(PublishOrDiff),
             headers(("etag" = String, description = "The target's latest version in quotes"))),
         (status = 201, description = "Name created", body = PublishOut,
             headers(("location" = String, description = "The file's path"),
                 ("etag" = String, description = "The version in quotes"))),
         (status = 202, description = "The target has a policy, and a staged rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
+        (status = 403, description = "You may not download the source, or publish the target"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
-        (status = 409, description = "The version's content was pruned or has been withdrawn from the target, only one of the two is a directory, no online \
+        (status = 409, description = "The target is locked, the version's content was pruned or has been withdrawn from the target, only one of the two is a directory, no online \
             machine could try a candidate, more machines could read the target, or without `version`, the source has \
             failed everywhere or has an open or aborted rollout"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
-        (status = 412, description = "The target has changed since `if_changed_at`"),
+        (status = 412, description = "A precondition has failed, or the target has changed since `if_changed_at`"),
         (status = 422, description = "The target, version or message is invalid, or a field is unknown"),
         (status = 500, description = "The version's content is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
         (status = 507, description = "The disk is full"),
     ))]
-#[expect(clippy::too_many_arguments, reason = "extractors")]
 pub(crate) async fn promote(
     State(state): State<AppState>,
-    Caller(user): Caller,
-    publisher: Publisher,
-    scope: TokenScope,
+    Caller(owner): Caller,
+    (publisher, rights, preview): (Publisher, Rights, DryRun),
     Path(id): Path<String>,
     Query(SeenQuery { if_changed_at }): Query<SeenQuery>,
     headers: HeaderMap,
     body: Result<JsonBody<PromoteIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
     let id = file_id(&id)?;
-    let PromoteIn { target, version, message, again, allow_empty } = body?.0;
-    let name = QualifiedName { owner: user.clone(), name: target.parse()? };
-    scope.require(name.name.as_str())?;
-    let note = publisher.note(message.as_deref())?;
+    let PromoteIn { target, version, message, again, allow_empty, despite_lock, dry_run } = body?.0;
+    let name = QualifiedName { owner: owner.clone(), name: target.parse()? };
+    rights.token.require(name.name.as_str())?;
+    rights.require(Right::Publish, &name.owner, name.name.as_str())?;
+    rights.token.forbid("override a lock", despite_lock)?;
+
     let version = version.map(Version::try_from).transpose()?;
-    let target = Target::Name { name: name.name.clone(), may_create: true };
-    let allows = Allowances { withdrawn: again, kind_change: false, empty: allow_empty };
-    let request =
-        Request { note, if_changed_at, allows, promotes: Some((id.clone(), version)), ..Request::new(user, target) };
-    publishing::run(state, request, headers, async move |state, request, _headers| {
+    let target = Target::Name { name: name.name.clone(), may_create: !headers.contains_key(header::IF_MATCH) };
+    let request = Request {
+        precondition: preconditions::optional(&headers),
+        if_changed_at,
+        note: publisher.note(message.as_deref())?,
+        promotes: Some((id.clone(), version)),
+        allows: Allowances { withdrawn: again, kind_change: false, empty: allow_empty, locked: despite_lock },
+        ..Request::new(owner, target)
+    };
+    publishing::run(state, request, headers, async move |state, mut request, _headers| {
         if let Some(outcome) = state.store.replay_promotion(&request).await? {
             let subject = Subject::of(&outcome.file);
             return Ok(respond(&state, (outcome, subject), &[], identity));
         }
-        let source = state.store.file(id, name.owner.clone(), version).await?;
-        if version.is_none() {
-            check_default_source(&state, &source).await?;
+
+        let source = find_source(&state, &rights, &name.owner, id, version).await?;
+        let new = take_over(&state, &source, &name, &mut request).await?;
+        if dry_run {
+            return diffs::preview(&state, &name, new.received, request.readers, preview).await;
         }
-        publish(&state, name, request, source).await
+
+        let new = diffs::refuse_misplaced(&state, &name, new, preview.predictor).await?;
+        let committed = publishing::commit(&state, request, new.into()).await?;
+        Ok(respond(&state, committed, &[], identity))
     })
     .await
 }
 
-async fn publish(
+/// Returns the version that a promotion asks for. Without accounts, `user` must own the file or have a share.
+pub(super) async fn find_source(
     state: &AppState,
-    name: QualifiedName,
-    mut request: Request,
-    source: FileRecord,
-) -> Result<Response<Body>, ApiError> {
+    rights: &Rights,
+    user: &UserId,
+    id: FileId,
+    version: Option<Version>,
+) -> Result<FileRecord, ApiError> {
+    let scope = if rights.identity.is_some() { FileScope::All } else { FileScope::User(user.clone()) };
+    let (latest, _) = state.store.file_in(scope.clone(), id.clone(), None).await?;
+    if !rights.has_share(&state.store, &id).await? {
+        if !rights.may_on_file(Right::See, &latest) {
+            return Err(ApiError::NotFound);
+        }
+        rights.require(Right::Publish, &latest.owner, &latest.name)?;
+    }
+
+    let Some(version) = version else {
+        check_default_source(state, &latest).await?;
+        return Ok(latest);
+    };
+    let (source, _) = state.store.file_in(scope, id, Some(version)).await?;
+    refuse_exposed(state, rights, &latest, version).await?;
+    Ok(source)
+}
+
+/// Copies the content of `source` for the artifact `name`, and gives `request` the source's message and readers.
+pub(super) async fn take_over(
+    state: &AppState,
+    source: &FileRecord,
+    name: &QualifiedName,
+    request: &mut Request,
+) -> Result<NewContent, ApiError> {
     source.content.ok_or(StoreError::from(NameConflict::Pruned(source.version)))?;
     match state.store.named(name.clone()).await {
         Ok(latest) if (latest.content_type == MEDIA_TYPE) != (source.content_type == MEDIA_TYPE) => {
@@ -110,17 +153,14 @@ async fn publish(
         Ok(_) | Err(StoreError::NotFound) => {}
         Err(error) => return Err(error.into()),
     }
-    let inherited = state.store.message_of(source.id.clone(), source.version).await?;
-    request.note = Note {
-        message: request.note.message.or(inherited),
-        origin: Some(Origin::Promotion {
-            name: format!("{}/{}", source.owner, source.name),
-            version: source.version.0,
-        }),
-        ..request.note
-    };
+
+    if request.note.message.is_none() {
+        request.note.message = state.store.message_of(source.id.clone(), source.version).await?;
+    }
+    let origin = Origin::Promotion { name: format!("{}/{}", source.owner, source.name), version: source.version.0 };
+    request.note.origin = Some(origin);
     request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
-    commit_copy(state, request, source, name.name.to_string()).await
+    copy(state, source, name.name.to_string()).await
 }
 
 /// Retry an aborted rollout
@@ -131,8 +171,8 @@ async fn publish(
     responses(
         (status = 202, description = "The rollout has started", body = CandidateOut,
             headers(("location" = String, description = "The rollout's path"))),
-        (status = 403, description = "Only the owner may retry the rollout"),
-        (status = 409, description = "The file has no aborted rollout or no policy, or no online machine could try it"),
+        (status = 403, description = "You may not publish the artifact, or another member of its set"),
+        (status = 409, description = "The file is locked, has no aborted rollout or no policy, or no online machine could try it"),
         (status = 412, description = "The candidate or the policy was removed at the same time, or the name has changed since `if_changed_at`"),
         (status = 500, description = "The candidate is missing or corrupt on the server's disk"),
         (status = 503, description = "The catalogue was moved or removed, or a commit failed and may still take effect"),
@@ -167,14 +207,16 @@ pub(crate) async fn retry(
         precondition: Precondition { these: Versions::OneOf(vec![latest.version]), ..Precondition::ANY },
         supersedes: candidate.content,
         // The push of the candidate has passed these safeguards, or overridden them.
-        allows: Allowances { withdrawn: true, kind_change: true, empty: true },
+        allows: Allowances { withdrawn: true, kind_change: true, empty: true, locked: false },
         if_changed_at,
         note: Note { publisher: Some(publisher.0.to_string()), ..note },
         ..Request::new(user, Target::File(latest.id))
     };
     let work = async move |state, request, _headers| {
         if rollout.set.is_empty() {
-            commit_copy(&state, request, candidate, latest.name).await
+            let new = copy(&state, &candidate, latest.name).await?;
+            let committed = publishing::commit(&state, request, new.into()).await?;
+            Ok(respond(&state, committed, &[], identity))
         } else {
             sets::retry(&state, &rights, request, &rollout).await
         }
@@ -182,16 +224,8 @@ pub(crate) async fn retry(
     publishing::run(state, request, HeaderMap::new(), work).await
 }
 
-async fn commit_copy(
-    state: &AppState,
-    request: Request,
-    source: FileRecord,
-    name: String,
-) -> Result<Response<Body>, ApiError> {
-    let memory = memory::reserve(3 * memory::download_bytes(source.size_bytes)).await?;
-    let received = state.store.stage_again(&source).await?;
-    drop(memory);
-    let new = NewContent { name, content_type: source.content_type, received };
-    let committed = publishing::commit(state, request, new.into()).await?;
-    Ok(respond(state, committed, &[], identity))
+async fn copy(state: &AppState, source: &FileRecord, name: String) -> Result<NewContent, ApiError> {
+    let _memory = memory::reserve(3 * memory::download_bytes(source.size_bytes)).await?;
+    let received = state.store.stage_again(source).await?;
+    Ok(NewContent { name, content_type: source.content_type.clone(), received })
 }

@@ -11,6 +11,7 @@ use grapevine_fleet::{Listed, Listing};
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::PeerId;
+use shared::wire::accounts::Right;
 use tokio::task::yield_now;
 use utoipa::IntoParams;
 
@@ -61,8 +62,9 @@ pub(crate) async fn list(
     state.swarm.fleet().record_deployments().await;
     let orders = state.store.current_orders().await?;
     while releases.len() <= page_size {
-        let (batch, last) = state.store.releases(scope.clone(), after, SCAN_BATCH).await?;
-        for release in batch.into_iter().filter(|release| rights.token.has(&release.latest)) {
+        let (mut batch, last) = state.store.releases(rights.widen(scope.clone()), after, SCAN_BATCH).await?;
+        rights.retain_visible(&state.store, &mut batch, |release| &release.latest).await?;
+        for release in batch {
             let release = describe(&state, &rights, release, &orders, only.map_or(Listed::Worst, Listed::Only)).await?;
             if only.map_or(release.is_deployed(), |_| !release.machines.is_empty()) {
                 releases.push(release);
@@ -110,6 +112,7 @@ pub(super) fn listing(
     rights.redact_groups(&mut listing.groups);
     listing.verdict.missing.retain(|name| rights.may_see_named(name));
     listing.facts.missing.clone_from(&listing.verdict.missing);
+    listing.facts.locks = Vec::from_iter(release.lock.clone());
     if let Some(operation) = &mut listing.facts.operation {
         // The caller may see the artifact itself through a share.
         let own = operation.subject.as_ref().map(|it| it.name.clone());
@@ -133,11 +136,14 @@ async fn describe(
 
     let online = counts.iter().filter(|(state, _)| **state != ReleaseState::Offline).map(|(_, count)| *count as usize);
     let effective = policy.as_ref().or(declared.policy.as_ref());
+    let right = rights.right_on(&latest.owner, &latest.name).filter(|_| rights.may_write()).unwrap_or(Right::See);
     let release = ReleaseOut {
         id: latest.id.to_string(),
         owner_id: latest.owner.to_string(),
         filename: latest.name.clone(),
         version: latest.version.0,
+        right,
+        may_download: rights.may_download(&state.store, &latest).await?,
         verdict,
         facts,
         changed_at,

@@ -160,7 +160,7 @@ async fn others(state: &AppState, release: &Release, plan: &RollbackPlan) -> Res
     responses(
         (status = 200, description = "Version added, or content unchanged", body = PublishOut,
             headers(("etag" = String, description = "The latest version in quotes"))),
-        (status = 403, description = "Only the owner may roll back"),
+        (status = 403, description = "You may not operate the artifact or another member of its set, or the content is from before a narrowing of the readers"),
         (status = 404, description = "The file or version does not exist, or you do not have access"),
         (status = 409, description = "The version's content was pruned, another name of its set has changed since, or the idempotency key is in use"),
         (status = 410, description = "The file that this idempotency key changed has been deleted"),
@@ -193,6 +193,10 @@ pub(crate) async fn rollback(
         Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
     publishing::run(state, request, headers, async move |state, mut request, _headers| {
         publishing::wait_for_machines(&state).await;
+        if !rights.grants().is_empty() {
+            let latest = state.store.file(id.clone(), request.user.clone(), None).await?;
+            versions::refuse_exposed(&state, &rights, &latest, version).await?;
+        }
         request.note.message = state.store.message_of(id.clone(), version).await?;
         if !alone && let Some(response) = sets::roll_back(&state, &rights, &request, id, version).await? {
             return Ok(response);

@@ -14,6 +14,7 @@ use grapevine_fleet::{ServiceDetail, ServicePart};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::status::FileScope;
 use serde::Deserialize;
+use shared::wire::accounts::Right;
 use utoipa::IntoParams;
 
 use crate::error::ApiError;
@@ -99,7 +100,7 @@ pub(crate) async fn get(
     params(("name" = String, Path, description = "The `name` of its `[[peer.service]]` table"), RestartQuery),
     responses(
         (status = 202, description = "The restart has been ordered; `operation` is its ID", body = ServiceStatus),
-        (status = 403, description = "One of its machines has no name that you may publish, or the token does not allow `now`"),
+        (status = 403, description = "One of its machines has no artifact that you may operate, or the token does not allow `now`"),
         (status = 404, description = "No machine declares the service, or it has none of your names"),
         (status = 409, description = "The service has no policy or no `reload`"),
     ))]
@@ -113,18 +114,7 @@ pub(crate) async fn restart(
     publishing::wait_for_machines(&state).await;
     let names = names_of(&state, &rights, &service)?;
     rights.token.forbid("bypass the turns", now)?;
-    // Staging and production may call their services the same.
-    let groups = state.swarm.fleet().service_groups(&service);
-    let may_publish = |name: &String| name.parse().is_ok_and(|name| rights.may_publish(&name));
-    let allowed = groups.iter().filter(|group| group.names.iter().any(may_publish)).count();
-    if allowed < groups.len() {
-        let reason = if allowed == 0 {
-            "you may publish none of the service's names"
-        } else {
-            "some machines of this service deploy only names that you may not publish; give each environment's service its own name"
-        };
-        return Err(ApiError::Rejected(StatusCode::FORBIDDEN, reason.to_owned()));
-    }
+    check_restart(&state, &rights, &service)?;
 
     let tasks = state.tasks.clone();
     let order = async move {
@@ -133,6 +123,20 @@ pub(crate) async fn restart(
         Ok((StatusCode::ACCEPTED, Extension(Ordered { operation, is_now: now }), Json(status)))
     };
     tasks.spawn(order).await?
+}
+
+/// Staging and production may call their services the same, so each group of machines needs an artifact of the caller's.
+fn check_restart(state: &AppState, rights: &Rights, service: &str) -> Result<(), ApiError> {
+    let groups = state.swarm.fleet().service_groups(service);
+    let may_operate = |name: &String| name.parse().is_ok_and(|name| rights.may(Right::Operate, &name));
+    let reason = match groups.iter().filter(|group| group.names.iter().any(may_operate)).count() {
+        allowed if allowed == groups.len() => return Ok(()),
+        0 => "you may operate none of the service's artifacts",
+        _ => {
+            "some machines of this service deploy only artifacts that you may not operate; give each environment's service its own name"
+        }
+    };
+    Err(ApiError::NoRight(reason.to_owned()))
 }
 
 fn visible(state: &AppState, rights: &Rights) -> impl Iterator<Item = (String, BTreeSet<QualifiedName>)> {
@@ -152,15 +156,26 @@ pub(super) async fn describe(
 ) -> Result<ServiceStatus, StoreError> {
     let keys: Vec<_> = names.iter().map(QualifiedName::key).collect();
     let mut parts = Vec::new();
+    let mut locks = Vec::new();
     for name in names {
         let read = async { state.store.release(FileScope::All, state.store.named(name.clone()).await?.id).await };
         let release = match read.await {
             Err(StoreError::NotFound) => None,
             found => Some(found?),
         };
-        parts.push(ServicePart { is_visible: rights.may_see(&name), name, release });
+        let is_visible = rights.may_see(&name);
+        match &release {
+            Some(release) if is_visible => locks.extend(release.lock.clone()),
+            None if is_visible => locks.extend(state.store.lock_on(name.clone()).await?),
+            _ => {}
+        }
+        parts.push(ServicePart { name, is_visible, release });
     }
-    rights.about_service(state, &keys, state.swarm.fleet().service(service, &parts, orders, detail)).await
+
+    let mut status = state.swarm.fleet().service(service, &parts, orders, detail);
+    status.facts.locks = locks;
+    status.may_restart = rights.may_write() && (rights.is_admin() || check_restart(state, rights, service).is_ok());
+    rights.about_service(state, &keys, status).await
 }
 
 async fn describe_with_groups(

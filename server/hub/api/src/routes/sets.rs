@@ -13,25 +13,28 @@ use grapevine_control::rollout::gate::Ledger;
 use grapevine_control::wire::publication::PublishOut;
 use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_control::wire::rollout::Rollout;
-use grapevine_control::wire::set::{Companion, MAX_MEMBERS, SetIn};
+use grapevine_control::wire::set::{Companion, MAX_MEMBERS, SetIn, SourceIn};
 use grapevine_fleet::orders::OrderError;
 use grapevine_storage::store::commit::{Allowances, Content, Outcome, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::precondition::{Precondition, Versions};
 use grapevine_storage::store::status::FileScope;
-use shared::ids::{FileId, Version};
+use shared::ids::{ContentHash, FileId, Version};
+use shared::wire::accounts::Right;
 
 use crate::error::ApiError;
 use crate::extract::json::JsonBody;
+use crate::fleet_preview::DryRun;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::rights::Rights;
 use crate::routes::files::respond;
-use crate::{AppState, publishing};
+use crate::routes::{diffs, promote, versions};
+use crate::{AppState, file_id, publishing};
 
 /// Publish several names together
 ///
-/// First upload each with `PUT /names/{name}?for_set=true`. The set gets one rollout and one restart per machine, and all
+/// First upload each with `PUT /names/{name}?for_set=true`, or give it a `source` to promote. The set gets one rollout and one restart per machine, and all
 /// of it is published or none. It needs a policy, and the right to publish every name. Each name keeps its readers.
 #[utoipa::path(post, path = "/sets", tag = "names", operation_id = "publish_set", security(("user" = [])),
     params(("idempotency-key" = Option<String>, Header, description = "A unique string that makes the request safe to repeat")),
@@ -40,7 +43,7 @@ use crate::{AppState, publishing};
         (status = 200, description = "Versions added, or contents unchanged. The first name that changes has the others in `with`", body = PublishOut),
         (status = 202, description = "A staged rollout has started", body = PublishOut),
         (status = 403, description = "You may not publish one of the names"),
-        (status = 409, description = "A name has no version or no upload, or would change its kind, none has a policy, they are not in one service, or all new contents were withdrawn"),
+        (status = 409, description = "A name is locked, has no version or no upload, or would change its kind, none has a policy, they are not in one service, or all new contents were withdrawn"),
         (status = 412, description = "An `if_version` does not hold"),
         (status = 422, description = "A field is invalid or unknown, or a name is repeated"),
         (status = 424, description = "A simultaneous push has replaced some of the uploads; repeat them"),
@@ -48,31 +51,63 @@ use crate::{AppState, publishing};
 pub(crate) async fn publish(
     State(state): State<AppState>,
     Caller(user): Caller,
-    (publisher, rights): (Publisher, Rights),
+    (publisher, rights, preview): (Publisher, Rights, DryRun),
     headers: HeaderMap,
     body: Result<JsonBody<SetIn>, ApiError>,
 ) -> Result<Response<Body>, ApiError> {
-    let SetIn { members, message, now, again, allow_kind_change } = body?.0;
+    let SetIn { members, message, now, again, allow_empty, allow_kind_change, despite_lock } = body?.0;
     rights.token.forbid("bypass the stages", now)?;
+    rights.token.forbid("override a lock", despite_lock)?;
     let names: Vec<QualifiedName> = members.iter().map(|member| member.name.parse()).collect::<Result<_, _>>()?;
     if !(2..=MAX_MEMBERS).contains(&names.len()) || names.iter().collect::<BTreeSet<_>>().len() < names.len() {
         return Err(ApiError::Invalid(format!("a set has 2 to {MAX_MEMBERS} different names")));
     }
 
     let staging = if now { Staging::Bypass } else { Staging::Obey };
-    // The upload of each member has refused empty content, unless that was allowed.
-    let allows = Allowances { withdrawn: again, kind_change: allow_kind_change, empty: true };
+    // The upload of a member has refused empty content, unless that was allowed.
+    let allows = Allowances { withdrawn: again, kind_change: allow_kind_change, empty: true, locked: despite_lock };
     let common =
         Request { staging, allows, note: publisher.note(message.as_deref())?, ..Request::new(user, Target::NewFile) };
     publishing::run(state, common, headers, async move |state, common, _headers| {
+        names.iter().try_for_each(|name| require_right(Right::Publish, name, &rights))?;
+
         let mut parts = Vec::new();
         for (name, member) in names.iter().zip(members) {
             let expected = member.if_version.map(Version::try_from).transpose()?;
-            parts.push((request_for(name, expected, &common, &rights)?, Content::Kept(member.content_hash.parse()?)));
+            let mut request = request_for(name, expected, &common);
+            let hash = match (member.content_hash, member.source) {
+                (Some(hash), None) => hash.parse()?,
+                (None, Some(source)) => {
+                    request.allows.empty = allow_empty;
+                    park_source(&state, &rights, &preview, name, source, &mut request).await?
+                }
+                _ => return Err(ApiError::Invalid("each member needs either `content_hash` or `source`".to_owned())),
+            };
+            parts.push((request, Content::Kept(hash)));
         }
         begin(&state, &names, parts).await
     })
     .await
+}
+
+/// Keeps the content of `source` for the member `name`, as if it had been uploaded, and makes `request` a promotion.
+async fn park_source(
+    state: &AppState,
+    rights: &Rights,
+    preview: &DryRun,
+    name: &QualifiedName,
+    SourceIn { id, version }: SourceIn,
+    request: &mut Request,
+) -> Result<ContentHash, ApiError> {
+    let latest = existing(state, name).await?;
+    let version = version.map(Version::try_from).transpose()?;
+    let source = promote::find_source(state, rights, &name.owner, file_id(&id)?, version).await?;
+    let new = promote::take_over(state, &source, name, request).await?;
+    let new = diffs::refuse_misplaced(state, name, new, preview.predictor).await?;
+
+    let hash = new.received.hash;
+    state.store.park(latest, new).await?;
+    Ok(hash)
 }
 
 /// Returns the latest version of a name that is to be part of a set.
@@ -88,22 +123,16 @@ pub(super) async fn existing(state: &AppState, name: &QualifiedName) -> Result<F
     }
 }
 
-fn request_for(
-    name: &QualifiedName,
-    expected: Option<Version>,
-    common: &Request,
-    rights: &Rights,
-) -> Result<Request, ApiError> {
-    require_right(name, rights)?;
+fn request_for(name: &QualifiedName, expected: Option<Version>, common: &Request) -> Request {
     let these = expected.map_or(Versions::Any, |version| Versions::OneOf(vec![version]));
-    Ok(Request {
+    Request {
         precondition: Precondition { these, ..Precondition::ANY },
         staging: common.staging,
         note: common.note.clone(),
         key: common.key.clone(),
         allows: common.allows,
         ..Request::new(name.owner.clone(), Target::Name { name: name.name.clone(), may_create: false })
-    })
+    }
 }
 
 /// Commits a new set. One policy is enough for all its names.
@@ -147,7 +176,8 @@ pub(super) async fn retry(
         let began_at = clock::rfc3339(rollout.candidate.rollout);
         let if_changed_at = own.if_changed_at.clone().or(Some(began_at));
 
-        let request = Request { if_changed_at, ..request_for(&name, None, &own, rights)? };
+        require_right(Right::Publish, &name, rights)?;
+        let request = Request { if_changed_at, ..request_for(&name, None, &own) };
         parts.push((request, Content::Kept(candidate.content.ok_or_else(publishing::changed)?)));
         names.push(name);
     }
@@ -182,10 +212,14 @@ pub(super) async fn roll_back(
     let own_name = QualifiedName { owner: latest.owner.clone(), name: latest.name.parse()? };
     let mut parts = vec![(own.clone(), Content::Version(target))];
     for Returning { name, from, to } in &others {
-        let request = request_for(name, *from, own, rights)?;
+        require_right(Right::Operate, name, rights)?;
+        let request = request_for(name, *from, own);
         let version =
             to.ok_or_else(|| refuse(format!("{} was published with {name}, which has changed since", latest.name)))?;
-        let message = state.store.message_of(existing(state, name).await?.id, version).await?;
+        let member = existing(state, name).await?;
+        versions::refuse_exposed(state, rights, &member, version).await?;
+
+        let message = state.store.message_of(member.id, version).await?;
         let note = Note { message, origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
         parts.push((Request { note, ..request }, Content::Version(version)));
     }
@@ -255,7 +289,7 @@ pub(super) async fn retry_companions(
     }
 
     for other in case.releases.iter().map(|it| &it.latest).filter(|it| it.id != file.id) {
-        if rights.may_publish(&QualifiedName { owner: other.owner.clone(), name: other.name.parse()? }) {
+        if rights.may_on_file(Right::Operate, other) {
             state.swarm.fleet().request_retry(other);
         }
     }
@@ -284,7 +318,7 @@ pub(super) async fn hurry(state: &AppState, rights: &Rights, latest: &FileRecord
     }
 
     for (file, (other, aborted)) in others {
-        if rights.may_publish(&QualifiedName { owner: other.owner, name: other.name.parse()? }) {
+        if rights.may_on_file(Right::Operate, &other) {
             let key = file.clone();
             let change = move |ledger: &mut Ledger, now_ms| {
                 ledger.entry(key.clone()).or_default().turns.set_urgent(true, aborted, now_ms);
@@ -326,14 +360,17 @@ async fn before_sets(
     Ok(Some(tied.map_or(ran, |(version, _)| Version(version))))
 }
 
-/// Checks that the caller may publish every other name in the set of a file's candidate.
+/// Checks that the caller may operate every other name in the set of a file's candidate.
 pub(super) async fn require_rights(state: &AppState, rights: &Rights, file: FileId) -> Result<(), ApiError> {
     let release = state.store.release(FileScope::All, file).await?;
     let others = if release.rollout.is_some() { release.note.with } else { Vec::new() };
-    others.iter().try_for_each(|other| require_right(&other.name.parse()?, rights))
+    others.iter().try_for_each(|other| require_right(Right::Operate, &other.name.parse()?, rights))
 }
 
-fn require_right(name: &QualifiedName, rights: &Rights) -> Result<(), ApiError> {
-    let refusal = || ApiError::Rejected(StatusCode::FORBIDDEN, "you may not publish every name of the set".to_owned());
-    rights.may_publish(name).then_some(()).ok_or_else(refusal)
+/// The refusal names no artifact, because the caller may be unable to see it.
+fn require_right(right: Right, name: &QualifiedName, rights: &Rights) -> Result<(), ApiError> {
+    if rights.may(right, name) {
+        return Ok(());
+    }
+    Err(ApiError::NoRight(format!("you may not {right} every name of the set")))
 }

@@ -18,8 +18,8 @@ use grapevine_base::events::Hub;
 use grapevine_base::events::format::StreamFormat;
 use grapevine_base::events::frame::Frame;
 use grapevine_base::events::subscription::Subscription;
+use grapevine_storage::accounts::AccountRegistry;
 use grapevine_storage::accounts::sessions::Session;
-use grapevine_storage::accounts::{AccountRegistry, SignedIn};
 use serde::Deserialize;
 use shared::wire::release_event::{ReleaseEntry, ReleaseFrame};
 use shared::wire::stream::{HEARTBEAT, StreamFrame, StreamPosition};
@@ -31,7 +31,7 @@ use utoipa::IntoParams;
 
 use crate::error::ApiError;
 use crate::extract::path::Query;
-use crate::middleware::scope::TokenScope;
+use crate::middleware::rights::Rights;
 use crate::visibility::Visibility;
 use crate::{MIN_COMPRESS_BYTES, MonitorState};
 
@@ -90,18 +90,16 @@ pub(crate) struct RecordingQuery {
     ))]
 pub(crate) async fn stream(
     State(state): State<MonitorState>,
-    identity: Option<Extension<SignedIn>>,
+    rights: Rights,
     session: Option<Extension<Session>>,
-    scope: TokenScope,
     Query(StreamQuery { began_ms, after, compressed, format, releases }): Query<StreamQuery>,
     upgrade: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = upgrade.map_err(|_not_a_handshake| ApiError::NotAWebSocket)?;
     let position = began_ms.zip(after).map(|(began_ms, seq)| StreamPosition { began_ms, seq });
-    let identity = identity.map(|Extension(identity)| identity);
     let subscriber = Subscriber {
-        visibility: Visibility::for_client(&state, identity.as_ref(), scope),
-        identity,
+        visibility: Visibility::for_client(&state, &rights),
+        rights,
         session: session.map(|Extension(session)| session),
         accounts: state.accounts,
         compressed,
@@ -133,7 +131,7 @@ pub(crate) async fn recording(
 type Sink = SplitSink<WebSocket, Message>;
 
 struct Subscriber {
-    identity: Option<SignedIn>,
+    rights: Rights,
     session: Option<Session>,
     accounts: AccountRegistry,
     visibility: Visibility,
@@ -208,9 +206,11 @@ fn releases_of(hub: &Hub, frame: &Frame) -> Vec<ReleaseEntry> {
 impl Subscriber {
     async fn send(&mut self, sink: &mut Sink, frame: Arc<Frame>) -> Result<(), End> {
         // Heartbeats ensure that this check runs at least every two seconds.
-        if !self.accounts.lets_stay(self.identity.as_ref()) || !self.session.as_ref().is_none_or(Session::is_active) {
+        if self.rights.renew(&self.accounts).is_err() || !self.session.as_ref().is_none_or(Session::is_active) {
             return Err(End::Unauthorised);
         }
+        self.visibility.update(&self.rights);
+
         let messages = self.messages(frame).await.map_err(|error| {
             warn!(%error, "failed to filter or encode an event stream frame");
             End::Stuck

@@ -214,6 +214,7 @@ impl Roster {
 
         let restarted_at = counter.map(clock::rfc3339);
         ServiceStatus {
+            may_restart: false,
             name: service.to_owned(),
             verdict,
             facts,

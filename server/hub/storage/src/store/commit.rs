@@ -9,8 +9,10 @@ mod plan;
 mod set;
 
 use grapevine_base::clock;
+use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
 use grapevine_blob::error::BlobError;
+use grapevine_control::wire::lock::Lock;
 use grapevine_control::wire::operation::OperationId;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Note;
@@ -62,6 +64,7 @@ pub struct Request {
 
 /// The safeguards that a request overrides. None of them refuses a rollback.
 #[derive(Debug, Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent safeguards")]
 pub struct Allowances {
     /// Content that a rollback has withdrawn.
     pub withdrawn: bool,
@@ -69,6 +72,8 @@ pub struct Allowances {
     pub kind_change: bool,
     /// An empty file instead of a deployed one.
     pub empty: bool,
+    /// Other content for an artifact that is locked.
+    pub locked: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -153,6 +158,11 @@ pub enum CommitError {
         "this content of {0} was rolled back by v{1}, so nothing was published; if it is safe now, pass --again or `again=true`"
     )]
     Withdrawn(String, Version),
+    #[error(
+        "{}; nothing was published. To end the lock, run {}; for a hotfix, pass --despite-lock or `despite_lock=true`",
+        .0.sentence(), Hint::client("unlock").operand(&.0.name)
+    )]
+    Locked(Box<Lock>),
     #[error(
         "machines deploy {0} as a directory, and this is a file; an archive is not unpacked, so publish the directory itself \
          with `grapevine push`, or to replace it with a file, add `allow_kind_change=true`"

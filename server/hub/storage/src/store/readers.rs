@@ -45,7 +45,7 @@ pub enum ReadersError {
     WasPublic,
     #[error("the name and its readers are too long for a confidential name; shorten the name")]
     TooLong,
-    #[error("a token that is limited to some names cannot change the readers, which are {0}")]
+    #[error("only the owner or an admin, with a token that is not limited, can change the readers, which are {0}")]
     Fixed(Labels),
     #[error(
         "the target's readers ({target}) include machines that may not read the source ({source_readers}); to allow \

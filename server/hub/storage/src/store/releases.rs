@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use grapevine_base::clock;
+use grapevine_control::wire::lock::Lock;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::record::Record;
 use grapevine_control::wire::releases::Note;
@@ -17,13 +18,14 @@ use crate::store::error::StoreError;
 use crate::store::metadata::FileRecord;
 use crate::store::operations::{self, Topic};
 use crate::store::status::FileScope;
-use crate::store::{Store, notes, policies, readers, rollouts};
+use crate::store::{Store, locks, notes, policies, readers, rollouts};
 
 #[derive(Debug)]
 pub struct Release {
     pub latest: FileRecord,
     pub policy: Option<Policy>,
     pub readers: Option<Labels>,
+    pub lock: Option<Lock>,
     /// The open or aborted rollout on top of the latest version.
     pub rollout: Option<Rollout>,
     /// The rollout that has published the latest version.
@@ -92,7 +94,8 @@ pub(super) fn release(sql: &dyn Sql, latest: FileRecord) -> Result<Release, DbEr
     let policy = policies::load(sql, &latest.id)?;
     let operation = operations::latest_change(sql, &Topic::named(&latest.owner, &latest.name))?;
     let messages = messages(sql, &latest)?;
-    Ok(Release { latest, policy, readers, rollout, promoted, discarded, note, operation, messages })
+    let lock = locks::load(sql, &latest.owner, &latest.name)?;
+    Ok(Release { latest, policy, readers, lock, rollout, promoted, discarded, note, operation, messages })
 }
 
 fn messages(sql: &dyn Sql, latest: &FileRecord) -> Result<BTreeMap<Version, String>, DbError> {

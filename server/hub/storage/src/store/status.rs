@@ -53,18 +53,18 @@ impl Store {
         self.db.read(find).await
     }
 
-    /// Returns the latest names of those `files` that `owner` has, or had until their deletion.
-    pub async fn names_of(&self, owner: UserId, files: BTreeSet<FileId>) -> Result<Vec<(FileId, String)>, StoreError> {
+    /// Returns the owners and the latest names of those `files` that exist, or have been deleted.
+    pub async fn names_of(&self, files: BTreeSet<FileId>) -> Result<Vec<(FileId, UserId, String)>, StoreError> {
         let read = move |sql: &dyn Sql| {
             let select = format!(
-                "SELECT f.id, v.name FROM files f JOIN versions v ON v.file = f.id AND v.version = f.version
-                 WHERE f.owner || '' = ?2 AND f.id {}",
+                "SELECT f.id, f.owner, v.name FROM files f JOIN versions v ON v.file = f.id AND v.version = f.version
+                 WHERE f.id {}",
                 sql.pick(
                     "IN (SELECT value FROM json_each(?1))",
                     "= ANY (ARRAY (SELECT json_array_elements_text(?1::text::json)))"
                 )
             );
-            sql.all(&select, params![json_list(files), owner.as_str()], |row| Ok((row.parsed(0)?, row.get(1)?)))
+            sql.all(&select, params![json_list(files)], |row| Ok((row.parsed(0)?, row.parsed(1)?, row.get(2)?)))
         };
         Ok(self.db.read(read).await?)
     }

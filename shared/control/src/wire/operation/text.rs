@@ -17,6 +17,8 @@ impl OperationKind {
             Self::Hold => "hold",
             Self::Unhold => "unhold",
             Self::Policy => "policy",
+            Self::Lock => "lock",
+            Self::Unlock => "unlock",
             Self::Other => "operation",
         }
     }
@@ -52,6 +54,10 @@ impl Operation {
             (OperationKind::Discard, _) => format!("discard of the candidate above {release}"),
             (OperationKind::Policy, _) if self.policy.is_some() => format!("change of the {name}policy"),
             (OperationKind::Policy, _) => format!("removal of the {name}policy"),
+            (kind @ (OperationKind::Lock | OperationKind::Unlock), _) => {
+                let name = subject.filter(|_| has_names).map(|it| it.name.clone());
+                joined([Some(kind.word().to_owned()), name], " of ")
+            }
             (kind, _) => {
                 joined([Some(kind.word().to_owned()), self.machine.as_ref().map(|it| it.name.clone())], " of ")
             }
@@ -63,7 +69,9 @@ impl Operation {
         let others: Vec<_> = self.with.iter().map(|it| format!("{} v{}", it.name, it.version)).collect();
         let set = (!others.is_empty()).then(|| format!("(with {})", listed(&others)));
         let repeated = self.repeated.then(|| "(repeated)".to_owned());
-        joined([Some(self.title(has_names)), set, repeated, self.now.then(|| "(--now)".to_owned())], " ")
+        let now = self.now.then(|| "(--now)".to_owned());
+        let despite_lock = self.despite_lock.then(|| "(--despite-lock)".to_owned());
+        joined([Some(self.title(has_names)), set, repeated, now, despite_lock], " ")
     }
 
     /// Returns its outcome with the reason or, while it is open, its [progress](Self::progress).

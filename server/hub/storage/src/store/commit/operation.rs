@@ -24,6 +24,7 @@ pub(super) struct Member {
     discarded: Option<Rollout>,
     /// Whether an earlier request has made this very change.
     is_repeat: bool,
+    is_despite_lock: bool,
 }
 
 impl Member {
@@ -63,6 +64,7 @@ impl Member {
             replaced: latest.filter(|_| request.is_rollback()).cloned(),
             discarded,
             is_repeat: matches!(plan.step, Step::Repeat(_) | Step::Join(..)),
+            is_despite_lock: plan.is_despite_lock,
         }))
     }
 
@@ -88,6 +90,7 @@ impl StoreInner {
         let Some(&(first, outcome)) = members.first() else { return Ok(None) };
 
         let mut record = Record::new(first.kind, first.asker.clone());
+        record.operation.despite_lock = members.iter().any(|(member, _)| member.is_despite_lock);
         let mut subjects: Vec<_> = members.iter().map(|(member, outcome)| member.subject(outcome)).collect();
         match (&outcome.effect, &first.discarded) {
             (Effect::Unchanged, None) if first.is_repeat => return find(sql, outcome),

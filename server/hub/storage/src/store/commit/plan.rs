@@ -2,11 +2,13 @@
 
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_base::unicode::nfc;
+use grapevine_control::wire::lock::Lock;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::releases::Origin;
 use grapevine_control::wire::rollout::Rollout;
 use grapevine_control::wire::set::Tie;
 use grapevine_control::wire::trial::RolloutId;
+use grapevine_sqlite::DbError;
 use shared::ids::{ContentHash, FileId, Version};
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::labels::Labels;
@@ -18,7 +20,7 @@ use crate::store::metadata::FileRecord;
 use crate::store::precondition::{Precondition, Versions};
 use crate::store::readers::{self, ReadersError};
 use crate::store::{
-    NewContent, StoreInner, lock_if_owner, names, new_file_id, policies, rollouts, search, withdrawals,
+    NewContent, StoreInner, lock_if_owner, locks, names, new_file_id, policies, rollouts, search, withdrawals,
 };
 
 pub(super) struct Plan {
@@ -27,6 +29,8 @@ pub(super) struct Plan {
     pub(super) readers: Option<Labels>,
     /// If the content is withdrawn and the request does not allow that, the name and the version of the rollback.
     pub(super) withdrawn: Option<(String, Version)>,
+    /// Whether the request overrides a lock.
+    pub(super) is_despite_lock: bool,
 }
 
 impl Plan {
@@ -110,6 +114,14 @@ impl StoreInner {
     ) -> Result<Plan, CommitError> {
         let (step, readers) = self.plan_step(sql, request, latest, hash, upload)?;
 
+        let lock = opposing_lock(sql, request, &step, hash, upload)?;
+        let is_despite_lock = lock.is_some();
+        if let Some(lock) = lock
+            && !request.allows.locked
+        {
+            return Err(CommitError::Locked(Box::new(lock)));
+        }
+
         if let Some(new) = upload.filter(|_| request.is_name_deployed) {
             refuse_second_file(sql, request, &step, new)?;
         }
@@ -121,7 +133,7 @@ impl StoreInner {
             }
             _ => None,
         };
-        Ok(Plan { step, readers, withdrawn })
+        Ok(Plan { step, readers, withdrawn, is_despite_lock })
     }
 
     fn plan_step(
@@ -205,6 +217,35 @@ impl StoreInner {
         let version = last.map_or(Some(Version::FIRST), Version::next).ok_or(StoreError::NoMoreVersions)?;
         Ok(Some(Step::Create(id, version)))
     }
+}
+
+/// Returns the lock on an artifact whose content `step` would change. A rollback, and a push that joins the open rollout,
+/// bring no new content.
+fn opposing_lock(
+    sql: &dyn Sql,
+    request: &Request,
+    step: &Step,
+    hash: Option<ContentHash>,
+    upload: Option<&NewContent>,
+) -> Result<Option<Lock>, DbError> {
+    if request.is_rollback() {
+        return Ok(None);
+    }
+
+    let new_name = upload.map(|new| new.name.as_str());
+    let names = match (step, &request.target) {
+        (Step::Create(..), Target::Name { name, .. }) => vec![name.as_str()],
+        // Other new files are committed in one round trip, and reach no deployment.
+        (Step::Create(..), _) if request.is_name_deployed => Vec::from_iter(new_name),
+        (Step::Create(..) | Step::Keep(_) | Step::Repeat(_) | Step::Join(..), _) => Vec::new(),
+        // A rename changes the content of both names.
+        (Step::Update(latest), _) if new_name.is_some_and(|name| nfc(name) != nfc(&latest.name)) => {
+            new_name.into_iter().chain([latest.name.as_str()]).collect()
+        }
+        (Step::Update(latest), _) if has_content(latest, hash) => Vec::new(),
+        (Step::Update(latest) | Step::Stage(latest, _), _) => vec![latest.name.as_str()],
+    };
+    names.into_iter().find_map(|name| locks::load(sql, &request.user, name).transpose()).transpose()
 }
 
 /// Refuses a new file or a rename that would give a deployed name a second file.

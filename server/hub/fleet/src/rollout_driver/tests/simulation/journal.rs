@@ -156,6 +156,7 @@ impl Database {
             latest: name.record(),
             policy: None,
             readers: None,
+            lock: None,
             rollout,
             promoted: promoted.map(|it| it.candidate.rollout),
             discarded,
