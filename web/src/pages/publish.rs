@@ -172,6 +172,7 @@ async fn promote(
         message,
         again,
         allow_empty: false,
+        ..PromoteIn::default()
     };
     let changed_at = destination.release.as_ref().map_or("", |release| &release.changed_at);
     let promoted = match rest::releases::promote(owner, &source.id, &body, changed_at).await {
