@@ -191,7 +191,7 @@ pub enum Command {
     /// Refuse new releases of an artifact or a service.
     #[command(
         after_help = "Pushes and promotions of other content then exit with status 2. Rollbacks, restarts and an open \
-        rollout continue.\n\nExamples:\n  grapevine lock shop -m 'checkout is down'"
+        rollout continue.\n\nExamples:\n  grapevine lock shop -m incident-142"
     )]
     Lock(Lock),
     /// Allow releases of a locked artifact or service again.

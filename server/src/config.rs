@@ -168,8 +168,8 @@ fn parse(
         let flags = innermost(&lenient);
         let needs_data_dir =
             flags.ids().any(|id| id == "data_dir") && !matches!(flags.try_get_one("verify"), Ok(Some(true)));
-        let has_place = layers.is_given(&lenient, DATA_DIR) || uses_api(&lenient, &layers);
-        let command = lenient.subcommand_name().filter(|_| needs_data_dir && !has_place);
+        let lacks_place = needs_data_dir && !layers.is_given(&lenient, DATA_DIR) && !uses_api(&lenient, &layers);
+        let command = lenient.subcommand_name().filter(|_| lacks_place);
         let default = command.filter(|_| named.is_none()).map_or(Ok(None), packaged::file_for)?;
         if let Some(path) = named.or(default) {
             let file = ConfigFile::read(path, &definition)?;

@@ -12,10 +12,10 @@ use grapevine_client::wait::verdict::Until;
 use grapevine_control::rollout::rollback::Goal;
 use shared::ids::Version;
 
-use crate::args::push::{SAFEGUARDS, expected_version};
 use crate::args::values::{DEFAULT_WAIT, message, version};
 use crate::args::{CONNECTION, ServerFlags};
 
+pub(super) const SAFEGUARDS: &str = "Safeguards";
 pub(super) const WAITING: &str = "Waiting";
 
 /// Options shared by the commands that work with names.
@@ -227,6 +227,10 @@ pub struct Promote {
     pub waiting: WaitFlags,
     #[command(flatten)]
     pub common: NameFlags,
+}
+
+pub(super) fn expected_version(text: &str) -> Result<u64, String> {
+    if text.trim() == "0" { Ok(0) } else { version(text).map(|version| version.0).map_err(|error| error.to_string()) }
 }
 
 fn member(text: &str) -> Result<(Name, Name), String> {

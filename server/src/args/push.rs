@@ -10,11 +10,10 @@ use grapevine_control::wire::set::MAX_MEMBERS;
 use grapevine_tree::exclude::Exclude;
 use shared::wire::labels::Labels;
 
-use crate::args::names::{NameFlags, WaitFlags};
-use crate::args::values::{message, version};
+use crate::args::names::{NameFlags, SAFEGUARDS, WaitFlags, expected_version};
+use crate::args::values::message;
 
 const SOURCE: &str = "Source";
-pub(super) const SAFEGUARDS: &str = "Safeguards";
 
 /// Arguments of `grapevine push`.
 #[derive(Debug, Clone, Args)]
@@ -108,10 +107,6 @@ impl Push {
             self.waiting.validation_error()
         }
     }
-}
-
-pub(super) fn expected_version(text: &str) -> Result<u64, String> {
-    if text.trim() == "0" { Ok(0) } else { version(text).map(|version| version.0).map_err(|error| error.to_string()) }
 }
 
 /// The shell expands no `~` after an equals sign, unless the name looks like a variable.

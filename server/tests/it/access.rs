@@ -47,7 +47,7 @@ fn is_allowed(role: UserRole, method: &str, path: &str) -> bool {
         UserRole::User => {
             is_health
                 || (reads && path != "/recording")
-                || ["/checks", "/files", "/names", "/policies", "/services", "/sets", "/shares"]
+                || ["/checks", "/files", "/locks", "/names", "/policies", "/services", "/sets", "/shares"]
                     .iter()
                     .any(|own| path.starts_with(own))
         }
@@ -74,7 +74,7 @@ async fn tokens_identify_users_and_invalid_tokens_are_rejected() {
         200,
         "an admin may act as another user"
     );
-    assert_problem(get(&bob).header("x-user-id", "ann").send().await.unwrap(), 403, "somebody-else").await;
+    assert_problem(upload(&bob).header("x-user-id", "ann").send().await.unwrap(), 403, "somebody-else").await;
     assert_problem(app.request_as("bob", Method::GET, &path).send().await.unwrap(), 401, "no-token").await;
     let basic = app.request(Method::GET, &path).basic_auth("bob", Some("secret")).send().await.unwrap();
     assert_eq!(basic.headers()["www-authenticate"], "Bearer");
@@ -122,7 +122,7 @@ async fn download_link_names_a_user_but_grants_nothing() {
     let [admin, viewer] =
         [UserRole::Admin, UserRole::Viewer].map(|role| add_user_with_token(&app.dir, &role.to_string(), role));
     assert_problem(get().send().await.unwrap(), 401, "no-token").await;
-    assert_problem(get().bearer_auth(viewer).send().await.unwrap(), 403, "somebody-else").await;
+    assert_problem(get().bearer_auth(viewer).send().await.unwrap(), 404, "not-found").await;
     assert_eq!(get().bearer_auth(admin).send().await.unwrap().status(), 200);
 }
 

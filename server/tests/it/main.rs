@@ -84,6 +84,7 @@ mod status_cli;
 mod stream;
 mod support;
 mod swarm;
+mod teams;
 mod trace;
 mod ui;
 mod upload_integrity;

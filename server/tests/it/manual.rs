@@ -32,6 +32,7 @@ mod rollouts;
 mod secrets;
 mod services;
 mod shop;
+mod team;
 
 /// Runs before each block. Makes HTTP errors fatal and carries shell variables over from the previous block.
 const PRELUDE: &str = r#"

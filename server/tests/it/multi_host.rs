@@ -53,6 +53,7 @@ use crate::support::app::assert_problem;
 use crate::support::receiver::Receiver;
 use crate::swarm::patches::rebuild_costs_a_fraction_of_the_first_download;
 use crate::swarm::prefetch::prefetched_content_goes_live_only_after_its_commit;
+use crate::teams::bob_stops_and_undoes_a_release_of_ci;
 
 /// An empty database and bucket, which servers reach through proxies.
 struct Storage {
@@ -301,6 +302,13 @@ mod slow {
             .unwrap();
         eventually("its reports are deleted", async || storage.count("documents WHERE name LIKE 'reports %'") == 0)
             .await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hosts_share_grants_and_locks() {
+        let storage = Storage::new();
+        let [first, second] = storage.two_hosts(&[]);
+        bob_stops_and_undoes_a_release_of_ci(&first, &second).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

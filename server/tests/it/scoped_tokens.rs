@@ -54,6 +54,7 @@ impl Scoped {
 fn is_allowed(method: &str, path: &str) -> bool {
     let is_for_admins = ["/users", "/tokens", "/recording", "/shares", "/lab"].iter().any(|it| path.starts_with(it));
     let writes = [
+        "put /locks/{name}",
         "put /names/{name}",
         "post /checks/{name}",
         "put /files/{id}",

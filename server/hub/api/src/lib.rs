@@ -42,6 +42,7 @@ mod visibility;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::FromRef;
 use axum::http::{Extensions, HeaderMap, StatusCode, Version, header};
@@ -88,6 +89,8 @@ use crate::routes::{
 
 /// Minimum size at which JSON is compressed. Smaller bodies fit in one packet anyway.
 pub(crate) const MIN_COMPRESS_BYTES: u64 = 1024;
+/// For this long after the server starts, publishing waits for the machines to reconnect.
+const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 /// Routes whose names release 0.1.0 accepted as a base path. Under such a base path, they require the prefix.
 const UNRESERVED_ROUTES: [&str; 23] = [
     "/checks/{*name}",
@@ -215,6 +218,13 @@ pub struct AppState {
     pub tasks: Tasks,
     pub accounts: AccountRegistry,
     pub config: HttpConfig,
+}
+
+impl AppState {
+    /// Waits for the machines to reconnect after a start. They may know names and versions that a restored catalogue lacks.
+    pub(crate) async fn wait_for_machines(&self) {
+        self.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
+    }
 }
 
 /// State for the read-only event and topology routes, which standalone peers also serve.

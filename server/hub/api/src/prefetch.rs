@@ -26,7 +26,7 @@ pub(crate) async fn announce(
 ) -> Result<Option<Announcement>, ApiError> {
     let fleet = state.swarm.fleet();
     // After a restore, only the machines may know that the name is confidential.
-    publishing::wait_for_machines(state).await;
+    state.wait_for_machines().await;
     let latest = match state.store.named(name.clone()).await {
         Err(StoreError::NotFound) => None,
         found => Some(found?),

@@ -1,7 +1,6 @@
 //! The steps that every publishing route takes around the store's commit.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
@@ -18,9 +17,6 @@ use shared::ids::{ContentHash, FileId};
 use crate::AppState;
 use crate::error::ApiError;
 use crate::middleware::audit::Subject;
-
-/// For this long after the server starts, publishing waits for the machines to reconnect.
-const STARTUP_WINDOW: Duration = Duration::from_secs(10);
 
 /// Runs `work` in its own task, which completes even if the client disconnects. Adds the `Idempotency-Key` header to
 /// `request`, and reserves that key on all hosts until the task ends.
@@ -164,11 +160,6 @@ pub(crate) async fn check(state: &AppState, request: Request, hash: Option<Conte
     state.store.check_commit(request.clone(), hash).await.map_err(|error| refusal(&request.target, error))
 }
 
-/// Waits for the machines to reconnect after a start. They may know names and versions that a restored catalogue lacks.
-pub(crate) async fn wait_for_machines(state: &AppState) {
-    state.swarm.fleet().wait_for_reconnection(STARTUP_WINDOW).await;
-}
-
 /// Gives the catalogue and the request what only the machines know. Also returns the set of the target's candidate.
 async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTreeSet<FileId>), ApiError> {
     let mut set = BTreeSet::new();
@@ -182,7 +173,7 @@ async fn prepare(state: &AppState, mut request: Request) -> Result<(Request, BTr
             latest
         }
         Target::Name { name, .. } => {
-            wait_for_machines(state).await;
+            state.wait_for_machines().await;
             let name = QualifiedName { owner: request.user.clone(), name: name.clone() };
             refuse_lookalike(state, &name).await?;
             request.is_deployed = state.swarm.fleet().is_deployed(name.key());

@@ -31,6 +31,7 @@ pub(crate) mod services;
 pub(crate) mod sets;
 pub mod shares;
 pub(crate) mod signin;
+mod sources;
 pub mod stream;
 pub mod ui;
 mod versions;

@@ -19,14 +19,10 @@ use shared::ids::UserId;
 use shared::wire::accounts::Right;
 
 use crate::error::ApiError;
-use crate::middleware::auth::NamedUser;
+use crate::middleware::auth::{NamedUser, Owner};
 use crate::middleware::rights::Rights;
 use crate::middleware::scope::TokenScope;
-use crate::{AppState, file_id, publishing};
-
-/// Request and response extension with the other user whose artifact a request is about.
-#[derive(Debug, Clone)]
-pub(crate) struct Owner(pub(crate) UserId);
+use crate::{AppState, file_id};
 
 #[derive(Debug, Clone, Copy)]
 enum Rule {
@@ -101,7 +97,7 @@ pub(crate) async fn check(
 
     // After a restore, only the machines know which artifacts are fleet configurations.
     if !rights.grants().is_empty() && !parts.method.is_safe() {
-        publishing::wait_for_machines(&state).await;
+        state.wait_for_machines().await;
     }
 
     // An admin already has the identity of the user that the request names.

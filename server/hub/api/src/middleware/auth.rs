@@ -32,7 +32,6 @@ use crate::error::ApiError;
 use crate::headers::cookies;
 use crate::headers::forwarded::{Proxies, header_text};
 use crate::headers::single_value::single;
-use crate::middleware::access::Owner;
 use crate::middleware::audit::{AuditEntry, AuditLog};
 use crate::middleware::exposure::Exposure;
 
@@ -177,9 +176,13 @@ struct Actor {
 #[derive(Debug, Clone)]
 pub(super) struct NamedUser(pub(super) UserId);
 
+/// Request and response extension with the other user whose artifact a request has been admitted to.
+#[derive(Debug, Clone)]
+pub(super) struct Owner(pub(super) UserId);
+
 impl Actor {
     /// Returns the identity with which the request runs. Admins act as the user that they name. For anyone else, that user
-    /// only says whose names the request means; see [`crate::middleware::access`].
+    /// only says whose names the request means.
     fn authorise(&self, permission: Permission, method: &Method) -> Result<SignedIn, ApiError> {
         let mut identity = self.identity.clone();
         if let Some(user) = &self.acts_for

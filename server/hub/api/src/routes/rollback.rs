@@ -89,7 +89,7 @@ pub(crate) async fn plan(
         _ => return Err(ApiError::Invalid("give only one of `from`, `operation` and `to`".to_owned())),
     };
 
-    publishing::wait_for_machines(&state).await;
+    state.wait_for_machines().await;
     state.swarm.fleet().review_operations(&state.store).await;
 
     // Another rollback may commit at any point. All that follows is about this version, and leaves later ones out.
@@ -192,7 +192,7 @@ pub(crate) async fn rollback(
     let request =
         Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
     publishing::run(state, request, headers, async move |state, mut request, _headers| {
-        publishing::wait_for_machines(&state).await;
+        state.wait_for_machines().await;
         if !rights.grants().is_empty() {
             let latest = state.store.file(id.clone(), request.user.clone(), None).await?;
             versions::refuse_exposed(&state, &rights, &latest, version).await?;

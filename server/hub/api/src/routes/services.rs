@@ -17,13 +17,13 @@ use serde::Deserialize;
 use shared::wire::accounts::Right;
 use utoipa::IntoParams;
 
+use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::path::{Path, Query};
 use crate::headers::pagination;
 use crate::middleware::audit::Ordered;
 use crate::middleware::auth::Sender;
 use crate::middleware::rights::Rights;
-use crate::{AppState, publishing};
 
 /// Query parameters for listing services.
 #[derive(Debug, Deserialize, IntoParams)]
@@ -111,7 +111,7 @@ pub(crate) async fn restart(
     Query(RestartQuery { now }): Query<RestartQuery>,
     sender: Sender,
 ) -> Result<(StatusCode, Extension<Ordered>, Json<ServiceStatus>), ApiError> {
-    publishing::wait_for_machines(&state).await;
+    state.wait_for_machines().await;
     let names = names_of(&state, &rights, &service)?;
     rights.token.forbid("bypass the turns", now)?;
     check_restart(&state, &rights, &service)?;

@@ -29,7 +29,7 @@ use crate::fleet_preview::DryRun;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::rights::Rights;
 use crate::routes::files::respond;
-use crate::routes::{diffs, promote, versions};
+use crate::routes::{diffs, sources, versions};
 use crate::{AppState, file_id, publishing};
 
 /// Publish several names together
@@ -101,8 +101,8 @@ async fn park_source(
 ) -> Result<ContentHash, ApiError> {
     let latest = existing(state, name).await?;
     let version = version.map(Version::try_from).transpose()?;
-    let source = promote::find_source(state, rights, &name.owner, file_id(&id)?, version).await?;
-    let new = promote::take_over(state, &source, name, request).await?;
+    let source = sources::find_source(state, rights, &name.owner, file_id(&id)?, version).await?;
+    let new = sources::take_over(state, &source, name, request).await?;
     let new = diffs::refuse_misplaced(state, name, new, preview.predictor).await?;
 
     let hash = new.received.hash;
@@ -141,7 +141,7 @@ async fn begin(
     names: &[QualifiedName],
     mut parts: Vec<(Request, Content)>,
 ) -> Result<Response<Body>, ApiError> {
-    publishing::wait_for_machines(state).await;
+    state.wait_for_machines().await;
     let fleet = state.swarm.fleet();
     let machines = fleet.check_set(&state.store, names).await?;
 

@@ -3,6 +3,7 @@
 
 mod backend;
 mod commits;
+mod locks;
 mod names;
 mod operations;
 mod sets;
@@ -63,6 +64,8 @@ async fn check_contract<P: Backend>() {
     operations::withdrawn_content_is_refused_also_after_it_is_pruned(&P::new()).await;
     operations::deployed_name_keeps_its_kind_its_content_and_its_file(&P::new()).await;
     operations::each_subject_keeps_its_newest_thousand(&P::new()).await;
+    locks::lock_refuses_other_content_on_every_target(&P::new()).await;
+    locks::open_rollout_outlasts_a_lock(&P::new()).await;
     commits::name_with_a_policy_keeps_its_file(&P::new()).await;
     commits::key_replays_every_outcome(&P::new()).await;
     commits::check_agrees_with_the_commit(&P::new()).await;

@@ -1,0 +1,76 @@
+//! The steps that take stored content as the source of a publication, alone or in a set.
+
+use grapevine_base::names::QualifiedName;
+use grapevine_control::wire::releases::Origin;
+use grapevine_storage::store::NewContent;
+use grapevine_storage::store::commit::Request;
+use grapevine_storage::store::error::{NameConflict, StoreError};
+use grapevine_storage::store::metadata::FileRecord;
+use grapevine_storage::store::readers::Readers;
+use grapevine_storage::store::status::FileScope;
+use shared::ids::{FileId, UserId, Version};
+use shared::wire::accounts::Right;
+use shared::wire::directory::MEDIA_TYPE;
+
+use crate::error::ApiError;
+use crate::middleware::rights::Rights;
+use crate::routes::versions::{check_default_source, refuse_exposed};
+use crate::{AppState, memory};
+
+/// Returns the version that a promotion asks for. Without accounts, `user` must own the file or have a share.
+pub(super) async fn find_source(
+    state: &AppState,
+    rights: &Rights,
+    user: &UserId,
+    id: FileId,
+    version: Option<Version>,
+) -> Result<FileRecord, ApiError> {
+    let scope = if rights.identity.is_some() { FileScope::All } else { FileScope::User(user.clone()) };
+    let (latest, _) = state.store.file_in(scope.clone(), id.clone(), None).await?;
+    if !rights.has_share(&state.store, &id).await? {
+        if !rights.may_on_file(Right::See, &latest) {
+            return Err(ApiError::NotFound);
+        }
+        rights.require(Right::Publish, &latest.owner, &latest.name)?;
+    }
+
+    let Some(version) = version else {
+        check_default_source(state, &latest).await?;
+        return Ok(latest);
+    };
+    let (source, _) = state.store.file_in(scope, id, Some(version)).await?;
+    refuse_exposed(state, rights, &latest, version).await?;
+    Ok(source)
+}
+
+/// Copies the content of `source` for the artifact `name`, and gives `request` the source's message and readers.
+pub(super) async fn take_over(
+    state: &AppState,
+    source: &FileRecord,
+    name: &QualifiedName,
+    request: &mut Request,
+) -> Result<NewContent, ApiError> {
+    source.content.ok_or(StoreError::from(NameConflict::Pruned(source.version)))?;
+    match state.store.named(name.clone()).await {
+        Ok(latest) if (latest.content_type == MEDIA_TYPE) != (source.content_type == MEDIA_TYPE) => {
+            let reason = "only one of the two names is a directory; change the target with `push --allow-kind-change`";
+            return Err(ApiError::Conflict(reason.to_owned()));
+        }
+        Ok(_) | Err(StoreError::NotFound) => {}
+        Err(error) => return Err(error.into()),
+    }
+
+    if request.note.message.is_none() {
+        request.note.message = state.store.message_of(source.id.clone(), source.version).await?;
+    }
+    let origin = Origin::Promotion { name: format!("{}/{}", source.owner, source.name), version: source.version.0 };
+    request.note.origin = Some(origin);
+    request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
+    copy(state, source, name.name.to_string()).await
+}
+
+pub(super) async fn copy(state: &AppState, source: &FileRecord, name: String) -> Result<NewContent, ApiError> {
+    let _memory = memory::reserve(3 * memory::download_bytes(source.size_bytes)).await?;
+    let received = state.store.stage_again(source).await?;
+    Ok(NewContent { name, content_type: source.content_type.clone(), received })
+}
