@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs the guides to Django, Caddy, a static site and Node under load, behind all balancers of guides/balancers.md. Within a list, each test continues from the previous one.
+# Runs the guides to Django, migrations, Caddy, a static site and Node under load, behind all balancers of guides/balancers.md. Within a list, each test continues from the previous one.
 
 # shellcheck disable=SC2034 # read by run.sh
 {
@@ -199,6 +199,8 @@ django_starts_with_a_secret_and_valid_bytecode() {
     cp -R "$SOFTWARE/wheels" "$WORK/hub/srv/wheels"
     as_admin hub "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/srv/wheels"
     app_step "Publish the secret" 1
+    # From here on, the reader is like a CI job.
+    as_admin hub "unset SECRET_KEY PGHOST PGUSER PGPASSWORD"
     app_step "Ship a virtualenv and its bytecode" 1
     app_step_prints "Ship a virtualenv and its bytecode" 2
     app_serves "version 1"
@@ -211,13 +213,24 @@ django_starts_with_a_secret_and_valid_bytecode() {
     exits_with 1 grep 'code object from /srv/.*\.py$' "$WORK/imports"
 }
 
+migrates_on_one_machine() {
+    example "$APP_GUIDE" "Run a database migration" 1 >"$WORK/lines"
+    grep -Fxf "$WORK/lines" "$RELEASE/example/django/orders/orders.service" | diff - "$WORK/lines"
+    app_step_prints "Run a database migration" 2
+    app_journal orders | prints 1 grep -c 'Applying orders.0002'
+    crashes_on_one_machine "If the migration fails" 1
+    app_journal orders | prints 1 grep -c 'Applying orders.0003'
+    in_example "rm orders/orders/migrations/0003_typo.py"
+}
+
 django_migrates_and_loses_no_request() {
     start_app_load --post /orders --slow /report "${BALANCERS[@]}"
-    app_step "Release a migration" 1
+    app_step "Release, fail and roll back" 1
     app_step_prints "Ship a virtualenv and its bytecode" 2
     app_serves "version 2"
-    crashes_on_one_machine "Release a migration" 2
-    rolls_back_and_restarts "Release a migration" 4 orders-worker
+    APP_GUIDE=guides/migrations.md migrates_on_one_machine
+    crashes_on_one_machine "Release, fail and roll back" 2
+    rolls_back_and_restarts "Release, fail and roll back" 4 orders-worker
     end_app_load "$MINIMUM_REQUESTS" app_journal orders
 }
 

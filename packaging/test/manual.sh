@@ -30,7 +30,7 @@ shows() {
 invitation_in() { grep -o 'gv1\.[^[:space:]]*' <<<"$1"; }
 
 every_example_was_followed() {
-    local required='^docs/(start/tutorial|operate/systemd|guides/(fleet-configuration|balancers|node|django|caddy|static-site))\.md#|\t.*(systemctl|journalctl|\[Service\])'
+    local required='^docs/(start/tutorial|operate/systemd|guides/(fleet-configuration|balancers|node|django|caddy|static-site|migrations|environments|rotate-a-secret|pin|upgrade-the-fleet))\.md#|\t.*(systemctl|journalctl|\[Service\])'
     if [ "${PARTS[*]}" != "${ALL_PARTS[*]}" ]; then
         report "skipped, because it needs all parts"
         return

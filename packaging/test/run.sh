@@ -24,11 +24,13 @@ umask 022
 . packaging/test/static-tests.sh
 . packaging/test/unit-tests.sh
 . packaging/test/example-tests.sh
+. packaging/test/environment-tests.sh
+. packaging/test/upgrade-tests.sh
 
 RELEASE=$1
 LAST_PACKAGE=$2
 # The part NAME consists of the functions in NAME_TESTS.
-ALL_PARTS=(installer static tutorial incident fleet shop unit django caddy site node service image)
+ALL_PARTS=(installer static tutorial incident fleet shop unit django caddy site node environment upgrade service image)
 PARTS=("${@:3}")
 [ ${#PARTS[@]} -gt 0 ] || PARTS=("${ALL_PARTS[@]}")
 for part in "${PARTS[@]}"; do

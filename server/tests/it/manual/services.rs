@@ -84,10 +84,10 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn ci_job_undoes_only_its_own_push_and_migrates_first() {
+    async fn ci_job_undoes_only_its_own_push() {
         require(&["jq"]);
         let operator = Operator::start().await;
-        let [_tested_with_the_package, job, migrate] = steps("docs/guides/ci.md", &[]);
+        let [_tested_with_the_package, job] = steps("docs/guides/ci.md", &[]);
         let job = job.script;
         operator.take_starts();
 
@@ -99,9 +99,5 @@ mod slow {
         operator.workspace.write("shop/page", "bad\n");
         run_job(&job);
         assert_eq!(operator.take_starts(), ["worse bad"; 3]);
-
-        write_script(operator.workspace.path("migrate"), "#!/bin/sh\necho migrated >shop/page\n");
-        operator.follow(&migrate);
-        assert_eq!(operator.take_starts(), ["migrated"; 3]);
     }
 }
