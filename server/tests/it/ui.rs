@@ -37,7 +37,15 @@ async fn manual_needs_no_token_on_either_listener() {
             let index = page.split_once("<header>\n  <a href=\"").unwrap().1.split_once('"').unwrap().0;
             assert_eq!(address.join(index).unwrap().path(), "/manual/", "{path}");
         }
-        assert_eq!(reqwest::get(format!("{url}/manual/guides/none")).await.unwrap().status(), 404);
+
+        let missing = reqwest::get(format!("{url}/manual/guides/no/such-page")).await.unwrap();
+        let address = missing.url().clone();
+        assert_eq!(missing.status(), 404);
+        assert_eq!(missing.headers()["content-type"], "text/html; charset=utf-8");
+        let page = missing.text().await.unwrap();
+        assert!(page.contains("<h1>Page not found</h1>"), "{page}");
+        let search = page.split_once("<form role=\"search\" action=\"").unwrap().1.split_once('"').unwrap().0;
+        assert_eq!(address.join(search).unwrap().path(), "/manual/search");
     }
 }
 

@@ -6,18 +6,18 @@ mod markdown;
 mod page;
 mod search;
 
-use axum::Router;
 use axum::extract::{Path, RawQuery};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{Html, IntoResponse as _, Redirect, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use shared::wire::condition::TROUBLESHOOTING_PATH;
 use url::form_urlencoded;
 
 use self::files::File;
 use self::page::Frame;
-use crate::error::ApiError;
 use crate::headers::csp;
+use crate::middleware::cache::ErrorPage;
 use crate::routes::ui::Asset;
 
 /// Returns the manual's routes, which need no authentication. `has_dashboard` says whether the listener serves `/ui/`.
@@ -53,8 +53,7 @@ pub(crate) fn routes<S: Clone + Send + Sync + 'static>(has_dashboard: bool) -> R
 
 fn respond(address: &str, frame: Frame<'_>, headers: &HeaderMap) -> Response {
     let Some(file) = File::at(address) else {
-        let detail = "the manual has no such page; open its index, and search there".to_owned();
-        return ApiError::Rejected(StatusCode::NOT_FOUND, detail).into_response();
+        return (StatusCode::NOT_FOUND, Extension(ErrorPage), Html(frame.not_found(address))).into_response();
     };
     match file.markdown() {
         Some(_) => Html(frame.page(file)).into_response(),

@@ -1,4 +1,4 @@
-//! Builds the manual's HTML pages: the frame with its sidebar, around a page or the results of a search.
+//! Builds the manual's HTML pages: the frame with its sidebar, around a page, the results of a search or an error.
 
 use std::fmt::Write as _;
 
@@ -30,13 +30,29 @@ impl Frame<'_> {
 
     pub(super) fn results(self, query: &str) -> String {
         let query: String = query.trim().chars().take(MAX_QUERY_CHARS).collect();
-        let hits: String = search::search(&query).into_iter().map(|entry| self.hit(entry, &query)).collect();
-        let body = match (query.is_empty(), hits.is_empty()) {
-            (true, _) => "<p>Enter a task, a key or the words of an error.</p>".to_owned(),
-            (false, true) => format!("<p>No section mentions “{}”.</p>", escape(&query)),
-            (false, false) => format!("<ol class=\"hits\">{hits}</ol>"),
+        let body = if query.is_empty() {
+            "<p>Enter a task, a key or the words of an error.</p>".to_owned()
+        } else {
+            self.hits(&query).unwrap_or_else(|| format!("<p>No section mentions “{}”.</p>", escape(&query)))
         };
         self.fill("Search", &query, &format!("<h1>Search</h1>{body}"), &self.sidebar("search", &[]))
+    }
+
+    /// Answers an unknown address with a search for the words of its last segment.
+    pub(super) fn not_found(self, address: &str) -> String {
+        let name = address.rsplit('/').next().unwrap_or_default();
+        let query: String = name.replace(['-', '_'], " ").chars().take(MAX_QUERY_CHARS).collect();
+        let hits = self.hits(&query).map_or_default(|hits| format!("<h2>Related sections</h2>{hits}"));
+        let body = format!(
+            "<h1>Page not found</h1><p>The manual has no such page. Search it, or open its <a href=\"{}\">index</a>.</p>{hits}",
+            self.root
+        );
+        self.fill("Page not found", &query, &body, &self.sidebar(address, &[]))
+    }
+
+    fn hits(self, query: &str) -> Option<String> {
+        let hits: String = search::search(query).into_iter().map(|entry| self.hit(entry, query)).collect();
+        (!hits.is_empty()).then(|| format!("<ol class=\"hits\">{hits}</ol>"))
     }
 
     fn hit(self, entry: &Entry, query: &str) -> String {
@@ -180,6 +196,16 @@ mod tests {
         for anchor in released.split(' ') {
             assert!(page.contains(&format!(" id=\"{anchor}\"")), "{anchor}");
         }
+    }
+
+    #[test]
+    fn unknown_address_stays_text_and_suggests_sections() {
+        let frame = Frame { root: "./../", has_dashboard: true };
+        let html = frame.not_found("howto/roll_back");
+        assert!(html.contains("value=\"roll back\""), "{html}");
+        assert!(html.contains("<ol class=\"hits\"><li><a href=\"./../guides/roll-back"), "{html}");
+        assert!(!frame.not_found("howto/xyzzy").contains("Related sections"));
+        assert_eq!(frame.not_found("howto/\"><script>").matches("<script>").count(), 1);
     }
 
     #[test]

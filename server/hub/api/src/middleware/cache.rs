@@ -22,6 +22,10 @@ const MAX_ETAG_BODY_BYTES: usize = 2 << 20;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Describes(pub(crate) Version);
 
+/// Response extension for an error that is a page for people to read, and so is not converted to problem details.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ErrorPage;
+
 /// Sets `Cache-Control`, `Vary` and `ETag` on the response.
 pub(crate) async fn apply(request: Request, next: Next) -> Response<Body> {
     // HEAD responses still have their body here; it is dropped later.
@@ -35,7 +39,7 @@ pub(crate) async fn apply(request: Request, next: Next) -> Response<Body> {
         response = with_etag(response, if_match, if_none_match).await;
     }
     let is_error = response.status().is_client_error() || response.status().is_server_error();
-    if is_error {
+    if is_error && response.extensions().get::<ErrorPage>().is_none() {
         response = error::as_problem(response).await;
     }
     // Some error statuses are cacheable by default (RFC 9110, section 15.1), but these errors may be transient.
