@@ -5,6 +5,7 @@ mod files;
 mod markdown;
 mod page;
 mod search;
+mod vocabulary;
 
 use axum::extract::{Path, RawQuery};
 use axum::http::{HeaderMap, StatusCode};

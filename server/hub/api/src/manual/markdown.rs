@@ -1,6 +1,6 @@
 //! Converts a page's Markdown to HTML, and divides it into sections.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pulldown_cmark::{CowStr, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
 
@@ -46,6 +46,23 @@ pub(super) fn sections(page: &File) -> Vec<Section> {
         }
     }
     sections
+}
+
+/// Returns the text that follows the link in each of the index's items, by the address of the linked page.
+pub(super) fn summaries(index: &File) -> BTreeMap<&'static str, String> {
+    let mut summaries = BTreeMap::<_, String>::new();
+    let mut events = events(index);
+    while events.any(|event| event == Event::Start(Tag::Item)) {
+        let Some(Event::Start(Tag::Link { dest_url, .. })) = events.next() else { continue };
+        let Some(page) = index.follow(&dest_url) else { continue };
+        let item = events.by_ref().take_while(|event| *event != Event::End(TagEnd::Item));
+        for event in item.skip_while(|event| *event != Event::End(TagEnd::Link)) {
+            if let Event::Text(text) | Event::Code(text) = event {
+                summaries.entry(page.address()).or_default().push_str(&text);
+            }
+        }
+    }
+    summaries
 }
 
 /// Follows GitHub's rule, so that one link works in both places.

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use super::files::File;
 use super::markdown::{self, Section};
+use super::vocabulary::{synonyms, terms};
 
 pub(super) const MAX_QUERY_CHARS: usize = 200;
 const MAX_HITS: usize = 20;
@@ -20,12 +21,8 @@ const USUAL_TERMS: f64 = 100.0;
 /// A term's score in the text is below 1.
 const HEADING_SCORE: f64 = 0.9;
 const TITLE_SCORE: f64 = 0.6;
-
-/// Words that make a question of a topic.
-const FILLERS: &str =
-    "a an and are can do does for from how i in is it mean my of on the to what when where which why with";
-/// "Roll back" and "rollback" are one term, as are "back up" and "backup".
-const PARTICLES: [&str; 4] = ["back", "out", "over", "up"];
+/// What a synonym counts, where the reader's own word counts 1.
+const SYNONYM_WEIGHT: f64 = 0.9;
 
 static INDEX: LazyLock<Vec<Entry>> = LazyLock::new(index);
 
@@ -41,6 +38,7 @@ pub(super) struct Entry {
 }
 
 fn index() -> Vec<Entry> {
+    let mut summaries = File::at("").map_or_default(markdown::summaries);
     let mut entries = Vec::new();
     for page in File::pages().filter(|page| !page.address().is_empty()) {
         let sections = markdown::sections(page);
@@ -51,9 +49,11 @@ fn index() -> Vec<Entry> {
             for term in terms(&section.text) {
                 *in_text.entry(term).or_insert(0.0) += 1.0;
             }
+            // The index's summary extends the title of the first section only, so that a hit opens the page at its top.
+            let summary = summaries.remove(page.address()).unwrap_or_default();
             entries.push(Entry {
                 address: page.address(),
-                in_title: terms(&title).into_iter().collect(),
+                in_title: terms(&title).into_iter().chain(terms(&summary)).collect(),
                 in_heading: terms(&section.heading).into_iter().collect(),
                 text_terms: in_text.values().sum(),
                 in_text,
@@ -97,10 +97,15 @@ fn rarity(term: &str) -> f64 {
 
 impl Entry {
     fn has(&self, term: &str) -> bool {
-        self.in_text.contains_key(term) || self.in_heading.contains(term) || self.in_title.contains(term)
+        self.score(term) > 0.0
     }
 
+    /// Only the best of a term and its synonyms counts, so that a word with many of them does not outweigh the others.
     fn score(&self, term: &str) -> f64 {
+        synonyms(term).map(|other| SYNONYM_WEIGHT * self.exact_score(other)).fold(self.exact_score(term), f64::max)
+    }
+
+    fn exact_score(&self, term: &str) -> f64 {
         let count = self.in_text.get(term).copied().unwrap_or_default();
         let length = 1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * self.text_terms / USUAL_TERMS;
         let bonus = |terms: &BTreeSet<String>, score| if terms.contains(term) { score } else { 0.0 };
@@ -122,7 +127,9 @@ impl Entry {
 
     /// Returns the words around the first match of `query`, each with whether it matches.
     pub(super) fn excerpt(&self, query: &str) -> Vec<(&str, bool)> {
-        let wanted = terms(query);
+        let asked = terms(query);
+        let wanted: Vec<_> =
+            asked.iter().flat_map(|term| synonyms(term).map(str::to_owned).chain([term.clone()])).collect();
         let matches = |word: &str| terms(word).iter().any(|term| wanted.contains(term));
         let words: Vec<_> = self.section.text.split_whitespace().collect();
 
@@ -138,37 +145,9 @@ impl Entry {
     }
 }
 
-fn terms(text: &str) -> Vec<String> {
-    let text = text.to_lowercase();
-    let words = text.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
-
-    let mut terms: Vec<String> = Vec::new();
-    for word in words.filter(|word| !FILLERS.split(' ').any(|filler| filler == *word)) {
-        let compound = if PARTICLES.contains(&word) { terms.last().map(|verb| format!("{verb}{word}")) } else { None };
-        terms.push(stem(word).to_owned());
-        terms.extend(compound);
-    }
-    terms
-}
-
-/// Removes the endings in which "release", "releases", "released" and "releasing" differ.
-fn stem(word: &str) -> &str {
-    let stems = ["ing", "ies", "ied", "ed", "es", "e", "y"].into_iter().filter_map(|ending| word.strip_suffix(ending));
-    let singular = word.strip_suffix('s').filter(|rest| !rest.ends_with('s')).map(|rest| rest.trim_end_matches('y'));
-    stems.chain(singular).find(|stem| stem.len() >= 3).unwrap_or(word)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn forms_of_a_word_are_one_term() {
-        for forms in ["release Releases released RELEASING", "policy policies", "deploy deploys", "process processes"] {
-            assert_eq!(BTreeSet::from_iter(terms(forms)).len(), 1, "{:?}", terms(forms));
-        }
-        assert!(terms("rolled back").contains(&terms("rollbacks")[0]));
-    }
 
     #[test]
     fn everyday_questions_find_their_page_first() {
@@ -190,13 +169,35 @@ mod tests {
             ("view application logs", "guides/status"),
             ("firewall ports", "operate/network"),
             ("django", "guides/django"),
+            ("undo a release", "guides/roll-back"),
+            ("decommission a host", "guides/machines"),
+            ("pin", "guides/pin"),
+            ("pinning a version", "guides/pin"),
+            ("keep one host on the old release", "guides/pin"),
+            ("staging", "guides/environments"),
+            ("different config for staging and prod", "guides/environments"),
+            ("change the database password", "guides/rotate-a-secret"),
+            ("API key rotation", "guides/rotate-a-secret"),
+            ("migrate", "guides/migrations"),
+            ("run db migrations", "guides/migrations"),
+            ("ExecStartPre", "guides/migrations"),
+            ("upgrade all machines", "guides/upgrade-the-fleet"),
+            ("update Grapevine on every host", "guides/upgrade-the-fleet"),
+            ("node", "guides/node"),
+            ("rotate the CA key", "operate/security"),
         ] {
             let found: Vec<_> = search(question).iter().take(3).map(|it| (it.address, &it.section.anchor)).collect();
-            if found[0].0 != address {
+            if found.first().is_none_or(|first| first.0 != address) {
                 missed.push(format!("{question}: {found:?}"));
             }
         }
         assert_eq!(missed, [""; 0]);
+    }
+
+    #[test]
+    fn excerpt_marks_a_synonym() {
+        let excerpt = search("undo")[0].excerpt("undo");
+        assert!(excerpt.contains(&("rollback", true)), "{excerpt:?}");
     }
 
     #[test]
