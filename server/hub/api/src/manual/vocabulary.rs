@@ -27,7 +27,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("colleague coworker developer team user someone person people", "teammate"),
     ("invite onboard", "add teammate"),
     ("freeze frozen moratorium", "freeze lock"),
-    ("unfreeze thaw", "unlock"),
+    ("unfreeze thaw", "unlock freeze"),
     ("sha revision git", "commit"),
     ("audit blame", "who history"),
     ("pin", "hold"),
