@@ -220,7 +220,8 @@ impl StoreInner {
 /// character that is special in `LIKE`.
 pub(super) fn changes_of(sql: &dyn Sql, topic: &Topic, text: &str, limit: u32) -> Result<Vec<Record>, DbError> {
     let query = "SELECT o.record FROM operation_subjects s JOIN operations o ON o.id = s.id
-                 WHERE s.subject = ?1 AND o.kind NOT IN (?2, ?3, ?4) AND o.record LIKE ?5 ORDER BY s.id DESC LIMIT ?6";
+                 WHERE s.subject = ?1 AND o.kind NOT IN (?2, ?3, ?4, 'lock', 'unlock') AND o.record LIKE ?5
+                 ORDER BY s.id DESC LIMIT ?6";
     let [hold, unhold, policy] =
         [OperationKind::Hold, OperationKind::Unhold, OperationKind::Policy].map(OperationKind::word);
     select(sql, query, params![topic.0, hold, unhold, policy, format!("%{text}%"), limit])
