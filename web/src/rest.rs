@@ -2,6 +2,7 @@
 
 pub(crate) mod files;
 pub mod fleet;
+pub(crate) mod locks;
 pub(crate) mod releases;
 pub(crate) mod request;
 pub(crate) mod services;

@@ -24,6 +24,7 @@ mod readme;
 mod releases;
 mod search;
 mod services;
+mod teams;
 
 use std::io::Write;
 

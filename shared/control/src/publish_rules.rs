@@ -35,9 +35,3 @@ pub fn kind_change(latest: &FileOut, is_directory: bool) -> Option<(&'static str
 pub fn has_stray_spaces(name: &str) -> bool {
     name.split('/').any(|segment| segment != segment.trim())
 }
-
-/// Returns whether the first segment of `OWNER/NAME` can be taken for another user: only if that user has the name, or
-/// a machine waits for it.
-pub async fn addresses_owner<E>(exists: bool, is_deployed: impl Future<Output = Result<bool, E>>) -> Result<bool, E> {
-    Ok(exists || is_deployed.await?)
-}

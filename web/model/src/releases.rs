@@ -1,10 +1,13 @@
 //! Puts the state of a deployed name into words, and divides its machines into stages.
 
 pub mod blockage;
+pub mod comparison;
 pub mod history;
+pub mod locks;
 pub mod machines;
 pub mod map;
 pub mod policy;
+pub mod rights;
 pub mod rollback;
 pub mod services;
 pub mod stages;

@@ -11,6 +11,7 @@ pub mod facts;
 pub mod inspector;
 pub mod lab;
 pub mod legend;
+pub mod locks;
 pub mod operations;
 pub mod releases;
 pub mod replication;

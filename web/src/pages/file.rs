@@ -41,6 +41,8 @@ struct FileDetails {
     versions: RwSignal<Vec<FileOut>>,
     /// Why the file cannot be shown.
     problem: RwSignal<Option<String>>,
+    /// A viewer, or a user with the right `operate`, sees the versions but not their content.
+    may_download: RwSignal<bool>,
     shares: RwSignal<Vec<ShareOut>>,
     events: RwSignal<Vec<Entry>>,
     /// Number of the latest request, used to discard outdated responses.
@@ -56,8 +58,12 @@ impl FileDetails {
             let events = rest::events(&user, &format!("limit={EVENTS}&file={id}")).await;
             let lacks_details = self.lacks_details();
             let versions = if self.is_deleted() { Ok(Vec::new()) } else { rest::history(&user, &id).await };
+            let is_foreign = versions.iter().flatten().any(|version| version.owner_id != user.as_str());
             // Users who may not list shares see an empty list.
-            let shares = if lacks_details { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
+            let shares = if lacks_details || is_foreign { Ok(Vec::new()) } else { rest::shares(&user, &id).await };
+            let may_download = lacks_details
+                || !is_foreign
+                || rest::releases::get(&id).await.is_ok_and(|release| release.may_download);
             if !is_current() {
                 return;
             }
@@ -70,6 +76,7 @@ impl FileDetails {
                 Ok(_) | Err(RestError::Unreachable) => None,
                 Err(error) => Some(error.to_string()),
             });
+            self.may_download.set(may_download);
             self.versions.set(versions.unwrap_or_default());
             self.shares.set(shares.unwrap_or_default());
         });
@@ -152,6 +159,7 @@ pub fn OneFile(session: Session, file: FileId, actions: FileActions) -> impl Int
         id: StoredValue::new(file.to_string()),
         versions: RwSignal::new(Vec::new()),
         problem: RwSignal::new(None),
+        may_download: RwSignal::new(false),
         shares: RwSignal::new(Vec::new()),
         events: RwSignal::new(Vec::new()),
         metadata_request: StoredValue::new(0),
@@ -239,7 +247,7 @@ fn trace_summary(model: &Model, file: &FileId, name: &str) -> Option<AnyView> {
 #[component]
 fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
     let actions = FileActions { delete: Callback::new(move |(file, force)| details.delete(file, force)), ..actions };
-    let exists = memo(move || details.versions.with(|versions| !versions.is_empty()));
+    let is_shown = memo(move || details.may_download.get() && details.versions.with(|versions| !versions.is_empty()));
     let controls = move || {
         let latest = last_found(move || details.latest())?;
         let (buttons, panel) =
@@ -249,7 +257,7 @@ fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
             {part(panel)}
         })
     };
-    part(move || exists.get().then(controls))
+    part(move || is_shown.get().then(controls))
 }
 
 /// Downloads the file from one machine instead of the server.
@@ -271,7 +279,7 @@ fn MachineDownload(details: FileDetails) -> impl IntoView {
         id => details.save(format!("/peers/{id}{}", rest::file_path(&details.id.get_value()))),
     });
     view! {
-        <section aria-labelledby="replicas-title" hidden=flag(move || machines.with(Vec::is_empty))>
+        <section aria-labelledby="replicas-title" hidden=flag(move || machines.with(Vec::is_empty) || !details.may_download.get())>
             <h3 id="replicas-title">"Replicas"</h3>
             <div class="title">
                 <Choice

@@ -1,5 +1,6 @@
 //! The dialog that shows what publishing would change, and on which machines, before anything is published.
 
+mod address;
 mod destination;
 mod review;
 
@@ -171,20 +172,21 @@ async fn promote(
         version: Some(source.version),
         message,
         again,
-        allow_empty: false,
         ..PromoteIn::default()
     };
     let changed_at = destination.release.as_ref().map_or("", |release| &release.changed_at);
+    let needs_share = session.account.read_untracked().is_none() && owner.as_str() != source.owner_id;
+    let origin = format!("{}/{}", source.owner_id, source.filename);
     let promoted = match rest::releases::promote(owner, &source.id, &body, changed_at).await {
-        Err(RestError::Refused { status: NOT_FOUND, .. }) if owner.as_str() != source.owner_id => {
-            let detail = format!("Cannot promote {}: {} must share it with {owner}.", source.filename, source.owner_id);
+        Err(RestError::Refused { status: NOT_FOUND, .. }) if needs_share => {
+            let detail = format!("Cannot promote {origin}: {} must share it with {owner}.", source.owner_id);
             Err(RestError::Refused { status: NOT_FOUND, detail })
         }
         promoted => promoted,
     };
     let done = match &promoted {
         Ok(published) if !published.changed => format!("{owner}/{} already has this content.", body.target),
-        _ => format!("Promoted {} v{} to {owner}/{}.", source.filename, source.version, body.target),
+        _ => format!("Promoted {origin} v{} to {owner}/{}.", source.version, body.target),
     };
     session.report(promoted, printable(&done));
 }

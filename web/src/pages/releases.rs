@@ -3,6 +3,7 @@
 mod actions;
 mod changes;
 mod history;
+mod locks;
 pub(crate) mod map;
 mod name;
 mod operation;
@@ -143,13 +144,12 @@ fn list(
     };
     // Heartbeats keep the age current.
     let second = memo(move || session.model.with(|_| now_ms() / 1000));
-    let row = move |entry: &Entry| match entry {
-        Entry::Service(name) => declared.or_default(|all| {
-            views::releases::service_row(name, all.iter().find(|it| it.name == *name).map(|it| &it.facts))
-        }),
-        Entry::Name(release, service) => {
-            second.track();
-            views::releases::row(release, service.as_ref(), age_s)
+    let row = move |entry: &Entry| {
+        second.track();
+        match entry {
+            Entry::Service(name) => declared
+                .or_default(|all| views::releases::service_row(name, all.iter().find(|it| it.name == *name), age_s)),
+            Entry::Name(release, service) => views::releases::row(release, service.as_ref(), age_s),
         }
     };
     let table = views::releases::table(keyed(move || all.or_default(entries), row));

@@ -1,4 +1,4 @@
-//! Requests about deployed names. `user` is the one on whose behalf a request runs.
+//! Requests about deployed names. `user` is the owner of the artifact that a request is about.
 
 use dashboard::api::RestError;
 use grapevine_control::wire::deploy_status::VersionOut;

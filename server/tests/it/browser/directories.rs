@@ -189,7 +189,7 @@ mod slow {
         browser.click("[data-testid='upload-retry']").await;
         browser.wait_for_text("upload-progress", "this name changed in the meantime").await;
         browser.click("[data-testid='upload-retry']").await;
-        browser.wait_for_text("publish", "Changes from v1").await;
+        browser.wait_for_text("publish", "Changes from alice/site v1").await;
 
         // The browser refuses to send a file that changed after the drop.
         write(&site.join("large"), "shorter");

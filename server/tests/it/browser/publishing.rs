@@ -80,11 +80,11 @@ mod slow {
 
         enter(&browser, "#publish-name", "web/tls").await;
         browser.click_button("Preview").await;
-        browser.wait_for_text("publish", "the user web has no name tls, and no machine deploys it").await;
+        browser.wait_for_text("publish", "web/tls has no readers").await;
         enter(&browser, "#publish-name", "alice/alice/tls").await;
         browser.click_button("Preview").await;
         browser.wait_for_text("publish", "the owner appears twice").await;
-        enter(&browser, "#publish-name", "alice/web/tls").await;
+        enter(&browser, "#publish-name", "web/tls").await;
         enter(&browser, "#publish-readers", "role").await;
         browser.click_button("Preview").await;
         browser.wait_for_text("publish", "invalid `readers`").await;
@@ -92,6 +92,7 @@ mod slow {
         browser.click_button("Preview").await;
         browser.wait_for_text("publish-warnings", "no machine has the labels role=web").await;
         browser.wait_for_count("[data-testid='publish-warnings'] li", 1).await;
+        browser.wait_for_text("publish", "A new name, alice/web/tls").await;
         browser.click_button("Publish now").await;
         browser.wait_for_text("upload-progress", "Stored").await;
         assert!(workspace.run("policy web/tls").contains("the readers are the machines with role=web"));
@@ -115,7 +116,7 @@ mod slow {
         browser.wait_for_text("publish", "Goes live on 1 machine (prod), all at once").await;
         check_appearance(&browser, "promote").await;
         browser.click_button("Promote now").await;
-        browser.wait_for_text("notice", "Promoted staging v1 to alice/prod").await;
+        browser.wait_for_text("notice", "Promoted alice/staging v1 to alice/prod").await;
         wait_for_content(&workspace.path("prod/live/page"), "tested").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
 

@@ -224,7 +224,7 @@ mod slow {
         };
         browser.click("[data-testid='release-row'] a").await;
         browser.wait_for_text("operation", "Rollout of v2").await;
-        browser.wait_until(&format!("return {} == 'Publish…'", offered(".release .deeds"))).await;
+        browser.wait_until(&format!("return {} == 'Lock…,Download,Publish…'", offered(".release .deeds"))).await;
         browser.open_view("files").await;
         browser.wait_for_text("file-remark", "running").await;
         let files = browser.eval(&format!("return {}", offered("main"))).await.unwrap().to_string();

@@ -23,8 +23,8 @@ const BUTTONS: &str =
     "[...document.querySelectorAll('main button')].filter(it => it.checkVisibility()).map(it => it.innerText).join()";
 
 /// The machines `web-2` and `web-10`, whose service `shop` has the names `code` and `env`.
-struct Shop {
-    workspace: Workspace,
+pub(super) struct Shop {
+    pub(super) workspace: Workspace,
     hooks: Hooks,
     machines: Vec<Node>,
 }
@@ -49,31 +49,31 @@ impl Shop {
         Self { workspace, hooks, machines }
     }
 
-    async fn start(fleet: &Fleet) -> Self {
+    pub(super) async fn start(fleet: &Fleet) -> Self {
         let shop = Self::declare(fleet).await;
         shop.push("one", "code --detach");
         shop.push("one", "env --wait 1m");
         shop
     }
 
-    fn push(&self, page: &str, arguments: &str) {
+    pub(super) fn push(&self, page: &str, arguments: &str) {
         self.workspace.write("code/page", page);
         self.workspace.write("env/page", page);
         self.workspace.run(&format!("push {arguments}"));
     }
 }
 
-async fn confirm(browser: &Browser, label: &str) {
+pub(super) async fn confirm(browser: &Browser, label: &str) {
     browser.click_button(&format!("{label}…")).await;
     browser.click_button(label).await;
 }
 
-async fn navigate(browser: &Browser, fragment: &str) {
+pub(super) async fn navigate(browser: &Browser, fragment: &str) {
     browser.eval(&format!("location.hash = '{fragment}'")).await.unwrap();
 }
 
 /// Waits for a row of the operations that has all these `cells`.
-async fn wait_for_operation(browser: &Browser, cells: &[&str]) {
+pub(super) async fn wait_for_operation(browser: &Browser, cells: &[&str]) {
     let rows = "[...document.querySelectorAll('[data-testid=operations] tr')]";
     let has_cell = "text => [...row.cells].some(cell => cell.textContent == text)";
     browser.wait_until(&format!("return {rows}.some(row => {}.every({has_cell}))", json!(cells))).await;

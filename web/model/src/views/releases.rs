@@ -1,16 +1,17 @@
 //! The list of deployed names, and the parts of a name's page.
 
 use grapevine_control::wire::deploy_report::Definition;
-use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::operation::OperationState;
 use grapevine_control::wire::release_status::{ReleaseMachine, ReleaseOut, page_of};
 use grapevine_control::wire::releases::Note;
+use grapevine_control::wire::service_status::ServiceStatus;
 use leptos::prelude::*;
 use shared::format::{age, printable};
 
 use super::facts::{health_bar, lead, marked_word, phrase};
-use super::list;
 use super::table::headers;
+use super::{list, locks};
+use crate::format::quoted;
 use crate::releases::stages::{self, Remaining, StageBox};
 use crate::releases::{self, Line, Tone, live_version, named, qualified};
 use crate::route;
@@ -36,13 +37,18 @@ pub fn table(rows: AnyView) -> AnyView {
     .into_any()
 }
 
-/// Renders the row that precedes the names of a service.
-pub fn service_row(service: &str, facts: Option<&FleetFacts>) -> AnyView {
+/// Renders the row that precedes the names of a service. It has the locks of the artifacts that have no row of their own.
+pub fn service_row(service: &str, status: Option<&ServiceStatus>, age_s: Age) -> AnyView {
+    let unlisted = |status: &ServiceStatus| {
+        let is_unpublished = |name: &str| status.names.iter().any(|it| it.name == name && it.id.is_none());
+        locks::notices(status.facts.locks.iter().filter(|lock| is_unpublished(&lock.name)), true, age_s)
+    };
     view! {
         <tr class="service" data-testid="service-row">
             <th scope="row" colspan="5">
                 <span class="muted">"Service "</span><a class="name" href=route::service(service)>{printable(service)}</a>" "
-                {facts.map(|facts| phrase(&Line::health(facts)))}
+                {status.map(|status| phrase(&Line::health(&status.facts)))}
+                {status.map(unlisted)}
             </th>
         </tr>
     }
@@ -57,7 +63,7 @@ pub fn row(release: &ReleaseOut, service: Option<&String>, age_s: Age) -> AnyVie
             <th scope="row">{link(release)}{kind(release, service)}</th>
             <td class="reason"><strong>{phrase(&Line::health(facts))}</strong>{health_bar(facts)}</td>
             <td data-label="Runs">{phrase(&Line::runs(facts))}</td>
-            <td class="reason">{Line::operation(facts).as_ref().map(phrase)}</td>
+            <td class="reason">{Line::operation(facts).as_ref().map(phrase)}{locks::notices(&facts.locks, false, age_s)}</td>
             <td class="reason">{change(&release.note, &release.changed_at, age_s)}</td>
         </tr>
     }
@@ -109,6 +115,12 @@ pub fn change(note: &Note, time: &str, age_s: Age) -> AnyView {
         <small class="muted">{format!("{publisher}{} ago", age(age_s(time)))}</small>
     }
     .into_any()
+}
+
+/// Suggests the command that lists the `entries` which a page leaves out. `name` is `OWNER/NAME`, or that of a service.
+pub fn older_hint(name: &str, entries: &'static str) -> AnyView {
+    let command = format!("grapevine history {}", quoted(&printable(name)));
+    view! { <p class="muted"><code>{command}</code>" lists older "{entries}"."</p> }.into_any()
 }
 
 fn bar(counts: &[(&'static str, u32)]) -> AnyView {

@@ -15,7 +15,8 @@ const TITLE_ID: &str = "entries-title";
 
 /// Renders the listing if the file is a directory. A new version restarts it at the first page.
 pub(super) fn section(details: FileDetails) -> Part {
-    let version = memo(move || details.latest().filter(is_directory).map(|latest| latest.version));
+    let is_listed = move |latest: &_| is_directory(latest) && details.may_download.get();
+    let version = memo(move || details.latest().filter(is_listed).map(|latest| latest.version));
     part(move || version.get().map(|version| listing(details, version)))
 }
 

@@ -7,7 +7,7 @@ use shared::wire::rest::FileOut;
 use super::FileDetails;
 use crate::components::file_row::{local_time, may_change};
 use crate::components::focus;
-use crate::components::reactive::{click, memo, part, rows, text};
+use crate::components::reactive::{click, flag, memo, part, rows, text};
 use crate::pages::rollback;
 use crate::rest;
 
@@ -65,7 +65,9 @@ fn row(details: FileDetails, file: &FileOut, pending: RwSignal<Option<u64>>) -> 
     view! {
         <li>
             <span>{label}</span>
-            <button type="button" class="quiet" on:click=click(move |_| details.save(path.clone()))>"Download"</button>
+            <button type="button" class="quiet" hidden=flag(move || !details.may_download.get()) on:click=click(move |_| details.save(path.clone()))>
+                "Download"
+            </button>
             {part(move || may_roll_back.get().then(button))}
             {part(move || is_open.get().then(|| confirmation(details, id.clone(), version, pending)))}
         </li>

@@ -1,20 +1,19 @@
-//! Resolves the name that the user has entered, and refuses what `grapevine push` refuses.
+//! Finds the artifact to publish, and refuses what `grapevine push` refuses.
 
 use dashboard::api::RestError;
-use grapevine_control::publish_rules::{addresses_owner, has_stray_spaces, kind_change};
+use grapevine_control::publish_rules::{has_stray_spaces, kind_change};
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::release_status::ReleaseOut;
-use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::UserId;
-use shared::wire::accounts::UserRole;
 use shared::wire::rest::FileOut;
 
+use super::address::Address;
 use crate::components::file_row::is_directory;
 use crate::pages::uploads::Source;
+use crate::rest;
 use crate::rest::upload::Terms;
 use crate::session::Session;
-use crate::{rest, user};
 
 #[derive(Clone)]
 pub(super) struct Destination {
@@ -27,39 +26,21 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    /// `entered` is `OWNER/NAME`.
     pub(super) async fn fetch(
         session: Session,
         entered: &str,
         terms: &Terms,
         source: &Source,
     ) -> Result<Self, RestError> {
-        let parts = entered.trim().split_once('/').filter(|(_, name)| !name.is_empty());
-        let parts = parts.and_then(|(owner, name)| Some((user::parse_user(owner)?, name)));
-        let (owner, name) = parts.ok_or_else(|| refusal("enter the owner and the name, such as ci/web/site"))?;
-        let own = session.user.get_untracked();
-        let is_own = owner == own || Some(&owner) == session.account.get_untracked().as_ref();
-        let not_own =
-            |problem: &str| refusal(&format!("{problem}. For a name of your own, enter {own}/{owner}/{name}"));
-        if !is_own && untrack(user::role) != UserRole::Admin {
-            return Err(not_own(&format!("only an admin can publish for the user {owner}")));
-        }
-        let latest = rest::files::find_named(&owner, name).await?;
-        let deployers: Vec<MachineOut> = rest::fleet::deployers(&owner, name).await?;
-        let is_known = addresses_owner(latest.is_some(), async { Ok::<_, RestError>(!deployers.is_empty()) }).await?;
-        if !is_known && !is_own {
-            return Err(not_own(&format!("the user {owner} has no name {name}, and no machine deploys it")));
-        }
-        if !is_known && name.starts_with(&format!("{owner}/")) {
-            return Err(refusal(&format!("the owner appears twice; enter {name}")));
-        }
-        check_kind(name, latest.as_ref(), source)?;
-        rest::releases::check(&owner, name, terms).await?;
+        let Address { owner, name, latest, deployers } = Address::resolve(session, entered.trim()).await?;
+        check_kind(&name, latest.as_ref(), source)?;
+        rest::releases::check(&owner, &name, terms).await?;
+
         let release = match &latest {
             Some(latest) => Some(rest::releases::get(&latest.id).await?),
             None => None,
         };
-        Ok(Self { owner, name: name.to_owned(), latest, release, deployers })
+        Ok(Self { owner, name, latest, release, deployers })
     }
 }
 

@@ -99,7 +99,7 @@ impl Review {
     }
 
     pub(super) fn view(&self) -> AnyView {
-        let Destination { release, deployers, .. } = &self.destination;
+        let Destination { owner, name, release, deployers, .. } = &self.destination;
         let policy = release.as_ref().and_then(|release| release.policy.as_ref());
         let manner =
             policy.map_or_else(|| "all at once".to_owned(), |policy| format!("in {}", describe_policy(policy)));
@@ -120,14 +120,14 @@ impl Review {
         let warnings = replaced.iter().chain(&repaired).chain(&self.warnings);
         let warnings = warnings.map(|warning| view! { <li>{printable(warning)}"."</li> });
         let title = match (&self.upload, release) {
-            (_, None) => "A new name".to_owned(),
-            (Some((_, DiffOut { from: Some(version), .. })), _) => format!("Changes from v{version}"),
-            (_, Some(release)) => format!("Replaces v{}", release.version),
+            (_, None) => format!("A new name, {owner}/{name}"),
+            (Some((_, DiffOut { from: Some(version), .. })), _) => format!("Changes from {owner}/{name} v{version}"),
+            (_, Some(release)) => format!("Replaces {owner}/{name} v{}", release.version),
         };
         view! {
             <p role="status"><strong>{audience}</strong>{held}</p>
             <ul class="warnings" data-testid="publish-warnings">{warnings.collect::<Vec<_>>()}</ul>
-            <h3>{title}</h3>
+            <h3>{printable(&title)}</h3>
             {self.upload.as_ref().map(|(_, diff)| views::diff::changes(diff))}
         }
         .into_any()

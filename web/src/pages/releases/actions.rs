@@ -1,5 +1,6 @@
 //! The actions on a rollout that need a confirmation.
 
+use dashboard::releases::rights::Control;
 use dashboard::releases::{qualified, set_warning};
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
@@ -24,8 +25,12 @@ pub(super) enum Action {
 }
 
 impl Action {
-    pub(super) fn needs_unscoped_token(self) -> bool {
-        matches!(self, Self::Abort | Self::Hurry)
+    pub(super) fn control(self) -> Control {
+        match self {
+            Self::Abort | Self::Hurry => Control::Steer,
+            Self::Retry => Control::Publish,
+            Self::Dismiss => Control::RollBack,
+        }
     }
 
     fn label(self) -> &'static str {
@@ -92,7 +97,7 @@ pub(super) fn confirmation(
     };
     let asked = untrack(|| page.release.map(subject));
     effect(move || {
-        if page.release.map(subject) != asked {
+        if page.release.map(subject) != asked || !page.offers(action.control()) {
             close();
         }
     });

@@ -1,7 +1,9 @@
 //! A name's versions and aborted rollouts, each with its publisher and outcome.
 
+use dashboard::releases::comparison::Comparison;
 use dashboard::releases::history::{current_outcome, last_good, outcome};
-use dashboard::views::releases::{change, output};
+use dashboard::releases::rights::Control;
+use dashboard::views::releases::{change, older_hint, output};
 use dashboard::views::table::headers;
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::release_status::ReleaseOut;
@@ -10,7 +12,7 @@ use grapevine_control::wire::rollout::{StagesOut, StagesState};
 use leptos::prelude::*;
 
 use super::changes;
-use super::state::{Comparison, NamePage};
+use super::state::NamePage;
 use crate::components::reactive::{click, keyed, part};
 use crate::recent_frames::age_s;
 use crate::rest::fleet::Page;
@@ -53,7 +55,7 @@ pub(super) fn section(page: NamePage) -> AnyView {
                     {keyed(move || page.history.map(entries).unwrap_or_default(), row)}
                 </tbody>
             </table>
-            {part(move || has_older().then(|| view! { <p class="muted"><code>"grapevine history"</code>" lists older versions."</p> }))}
+            {part(move || page.release.map(|release| older_hint(&release.name(), "versions")).filter(|_| has_older()))}
         </section>
     }
     .into_any()
@@ -100,7 +102,7 @@ fn version_row(page: NamePage, all: &[VersionOut], number: u64) -> Option<AnyVie
     let outcome =
         view! { <span data-tone=tone.name()>{result}</span>" "<small class="muted">{remark}</small> }.into_any();
     let compare = (is_kept && is_base_kept).then(|| changes_button(page, number, Comparison::Version(number)));
-    let roll_back = (is_kept && !is_latest && page.may_change()).then(|| {
+    let roll_back = (is_kept && !is_latest && page.offers(Control::RollBack)).then(|| {
         let ask = click(move |_| changes::ask_rollback(page, number));
         view! { <button type="button" aria-label=format!("Roll back… to v{number}") data-roll-back=number.to_string() on:click=ask>"Roll back…"</button> }
     });
@@ -109,6 +111,8 @@ fn version_row(page: NamePage, all: &[VersionOut], number: u64) -> Option<AnyVie
 }
 
 fn changes_button(page: NamePage, version: u64, comparison: Comparison) -> AnyView {
-    let show = click(move |_| changes::show(page, comparison.clone()));
-    view! { <button type="button" class="quiet" aria-label=format!("Changes in v{version}") on:click=show>"Changes"</button> }.into_any()
+    let show = click(move |_| changes::show(page, comparison));
+    let label = format!("Changes in v{version}");
+    let button = view! { <button type="button" class="quiet" aria-label=label on:click=show>"Changes"</button> };
+    page.may_download().then_some(button).into_any()
 }

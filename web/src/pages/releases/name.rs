@@ -1,26 +1,33 @@
 //! The page of one deployed name, and of a service that has no other: its three facts, machines, history and changes.
 
+use dashboard::releases::locks::Artifact;
 use dashboard::releases::machines::Machine;
+use dashboard::releases::rights::Control;
 use dashboard::releases::{describe_policy, qualified, sole_service};
 use dashboard::{format, route, views};
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesState;
+use grapevine_control::wire::service_status::ServiceStatus;
 use grapevine_control::wire::verdict::VerdictLevel;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::FileId;
+use shared::wire::accounts::Right;
+use shared::wire::rest::FileOut;
 
+use super::locks::Locks;
 use super::state::NamePage;
 use super::{changes, history, operation, operations, overview, policy};
+use crate::components::file_row::is_directory;
 use crate::components::focus;
-use crate::components::reactive::{click, flag, memo, part, text};
+use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
 use crate::components::shell_commands::Curl;
 use crate::pages::uploads::{Draft, Source, Uploads};
 use crate::recent_frames::age_s;
-use crate::refetch::Fetched;
+use crate::refetch::{Fetched, refetch_on_events};
 use crate::rest::releases::Topic;
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, tasks};
 
 const TITLE_ID: &str = "release-title";
 
@@ -32,7 +39,14 @@ pub(super) fn page(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseO
         memo(move || page.release.map(|it| it.machines.iter().map(Machine::from).collect()).unwrap_or_default());
     let service = memo(move || page.release.map(|release| all.map(|all| sole_service(release, all).cloned()))??);
     let topic = memo(move || page.release.map(|it| Topic::Artifact { id: it.id.clone(), name: it.name() }));
+    let artifacts = memo(move || Vec::from_iter(page.release.map(Artifact::of)));
+    let locks = Locks::new(session, facts, artifacts, TITLE_ID);
     let is_editing = RwSignal::new(false);
+    effect(move || {
+        if !page.offers(Control::Policy) {
+            is_editing.set(false);
+        }
+    });
 
     let title = move |release: &ReleaseOut| {
         let kind = views::releases::kind(release, service.read().as_ref());
@@ -45,14 +59,16 @@ pub(super) fn page(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseO
                 <a class="muted" href=route::RELEASES>"← Releases"</a>
                 <div class="title">
                     <h2 id=TITLE_ID tabindex="-1"><span class="hidden">"Release "</span>{part(move || page.release.map(title))}</h2>
-                    <div class="deeds" hidden=flag(move || !page.may_change())>
-                        {overview::restart(session, facts, service)}
+                    <div class="deeds">
+                        {restart(page, service)}
+                        {locks.buttons()}
                         {controls(page, uploads, is_editing)}
                     </div>
                     <Curl lines=Signal::stored(vec![format!("curl {}", format::quoted(&format!("{url}/release")))]) />
                 </div>
                 {part(move || page.release.status("this name"))}
                 {part(move || is_editing.get().then(|| policy::form(page, is_editing)))}
+                {locks.panel(false)}
                 {overview::summaries(facts, operation::panel(session, facts, Some(page), TITLE_ID))}
                 {part(move || page.release.map(|release| notes(session, release, service.read().is_none())))}
             </section>
@@ -92,6 +108,39 @@ fn notes(session: Session, release: &ReleaseOut, links_services: bool) -> AnyVie
     .into_any()
 }
 
+/// Only the service's status says whether the user may restart it, because other machines may give it other artifacts.
+fn restart(page: NamePage, service: Memo<Option<String>>) -> AnyView {
+    // The recipient of a share cannot see the service.
+    let is_relevant = move || page.release.map(|it| it.facts.restartable && it.right >= Right::Operate) == Some(true);
+    let button = move |name: String| {
+        let status = Fetched::<ServiceStatus>::new();
+        let input = move || (!document().hidden()).then(|| name.clone());
+        refetch_on_events(page.session, input, status, move |name| async move {
+            status.set(rest::services::get(&name).await);
+        });
+        overview::restart(page.session, status)
+    };
+    rows(move || Vec::from_iter(service.get().filter(|_| is_relevant())), String::clone, button)
+}
+
+/// Saves the latest version. The download continues if the user leaves the page.
+fn download(page: NamePage) {
+    let Some(file) = untrack(|| latest(page)).filter(|_| page.session.may_act()) else { return };
+    let owner = page.owner();
+    let path = format!("{}?version={}", rest::file_path(&file.id), file.version);
+    let name = file.filename.rsplit('/').next().unwrap_or_default();
+    let name = if is_directory(&file) { format!("{name}.tar") } else { name.to_owned() };
+    let done = printable(&format!("Downloading {}/{} v{}.", file.owner_id, file.filename, file.version));
+    tasks::spawn(async move {
+        page.session.report(rest::files::start_download(&owner, &path, &name).await, done);
+    });
+}
+
+/// Reactive.
+fn latest(page: NamePage) -> Option<FileOut> {
+    page.history.map(|history| history.items.first().map(|latest| latest.file.clone()))?
+}
+
 fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> AnyView {
     let publish = move |_| {
         let name = untrack(|| page.release.map(ReleaseOut::name));
@@ -100,8 +149,7 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
     // During a rollout or after a failure, the latest version is probably not the content that the user means.
     let promotable = move || {
         let is_settled = page.release.map(|it| it.stages.is_none() && it.facts.level() != VerdictLevel::Error)?;
-        let latest = page.history.map(|history| history.items.first().map(|latest| latest.file.clone()))?;
-        if is_settled { latest } else { None }
+        latest(page).filter(|_| is_settled && page.offers(Control::Publish))
     };
     let promote = move |_| {
         if let Some(file) = untrack(promotable) {
@@ -113,14 +161,17 @@ fn controls(page: NamePage, uploads: Uploads, is_editing: RwSignal<bool>) -> Any
         <button
             type="button"
             id=policy::BUTTON_ID
-            class="needs-unscoped"
+            hidden=flag(move || !page.offers(Control::Policy))
             aria-expanded=text(move || is_editing.get().to_string())
             on:click=click(move |_| is_editing.update(|is_editing| *is_editing = !*is_editing))
         >
             "Policy"
         </button>
+        <button type="button" hidden=flag(move || !page.may_download() || latest(page).is_none()) on:click=click(move |_| download(page))>
+            "Download"
+        </button>
         <button type="button" hidden=flag(move || promotable().is_none()) on:click=click(promote)>"Promote…"</button>
-        <button type="button" on:click=click(publish)>"Publish…"</button>
+        <button type="button" hidden=flag(move || !page.offers(Control::Publish)) on:click=click(publish)>"Publish…"</button>
     }
     .into_any()
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dashboard::releases::rights::Control;
 use dashboard::releases::{self, Line};
 use dashboard::views;
 use grapevine_control::wire::operation::OperationState;
@@ -16,8 +17,8 @@ use crate::components::focus;
 use crate::components::reactive::{Flag, click, flag, memo, part, rows};
 use crate::pages::{remedies, rollback};
 use crate::recent_frames::remaining_s;
+use crate::rest;
 use crate::session::Session;
-use crate::{rest, user};
 
 const COUNTDOWN_STEP: Duration = Duration::from_secs(1);
 
@@ -80,7 +81,7 @@ fn controls(
         is_release && !is_open() && page.release.map(|it| it.count(ReleaseState::Ready) > 0) == Some(true)
     };
     let ask = move |action: Action, label: &'static str, is_offered: Flag| {
-        let is_hidden = flag(move || !is_offered() || (action.needs_unscoped_token() && user::is_scoped()));
+        let is_hidden = flag(move || !is_offered() || !page.offers(action.control()));
         view! { <button type="button" hidden=is_hidden on:click=click(move |_| pending.set(Some(action)))>{label}</button> }
     };
 
@@ -92,13 +93,14 @@ fn controls(
         is_undoing.set(true);
         focus::soon(rollback::CANCEL_ID);
     };
-    let toggle = move || match state.get()? {
+    let may_steer = memo(move || page.offers(Control::Steer));
+    let toggle = move || match state.get().filter(|_| may_steer.get())? {
         StagesState::Running => Some(pace_button(page, "Pause", "stages/pause", "Paused the rollout.", home)),
         StagesState::Paused => Some(pace_button(page, "Resume", "stages/resume", "Resumed the rollout.", home)),
         StagesState::Promoted | StagesState::Aborted | StagesState::Superseded => None,
     };
     view! {
-        <div class="deeds" hidden=flag(move || !page.may_change())>
+        <div class="deeds" hidden=flag(move || !page.offers(Control::RollBack))>
             {part(toggle)}
             {ask(Action::Abort, "Abort…", flag(is_open))}
             {ask(Action::Retry, "Retry…", flag(is_aborted))}
@@ -123,7 +125,7 @@ fn pace_button(
         page.send(done, async move |user, id| rest::releases::control(&user, &id, action, &changed_at, false).await);
         focus::by_id(home).iter().for_each(focus::focus_without_scroll);
     };
-    view! { <button type="button" class="primary needs-unscoped" on:click=click(send)>{label}</button> }.into_any()
+    view! { <button type="button" class="primary" on:click=click(send)>{label}</button> }.into_any()
 }
 
 fn confirmations(
@@ -136,10 +138,11 @@ fn confirmations(
         is_undoing.set(false);
         focus::soon(home);
     };
-    let undo = move |()| rollback::confirmation(page.session, (page.acting_user(), page.id.get_value()), None, close);
+    let undo = move |()| rollback::confirmation(page.session, (page.owner(), page.id.get_value()), None, close);
+    let asks_to_undo = move || is_undoing.get() && page.offers(Control::RollBack);
     view! {
         {rows(move || Vec::from_iter(pending.get()), |action| format!("{action:?}"), move |action| confirmation(page, action, pending, home))}
-        {rows(move || Vec::from_iter(is_undoing.get().then_some(())), |()| String::new(), undo)}
+        {rows(move || Vec::from_iter(asks_to_undo().then_some(())), |()| String::new(), undo)}
     }
     .into_any()
 }

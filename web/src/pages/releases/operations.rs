@@ -34,7 +34,8 @@ pub(super) fn section(session: Session, topic: Memo<Option<Topic>>) -> AnyView {
     let remark = move |page: &Page<Operation>| match (page.items.is_empty(), &page.next) {
         (true, _) => Some(view! { <p class="muted">"None yet"</p> }.into_any()),
         (false, Some(_)) => {
-            Some(view! { <p class="muted"><code>"grapevine history"</code>" lists older operations."</p> }.into_any())
+            let (Topic::Artifact { name, .. } | Topic::Service(name)) = topic.get()?;
+            Some(views::releases::older_hint(&name, "operations"))
         }
         (false, None) => None,
     };

@@ -3,6 +3,7 @@
 use dashboard::releases::machines::{self, Entry, Machine};
 use dashboard::views;
 use grapevine_control::wire::facts::FleetFacts;
+use grapevine_control::wire::service_status::ServiceStatus;
 use leptos::prelude::*;
 use shared::format::printable;
 
@@ -10,6 +11,7 @@ use crate::components::confirm::confirmed;
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{flag, keyed, memo, part, rows};
 use crate::components::row_order::RowOrder;
+use crate::refetch::Fetched;
 use crate::session::Session;
 use crate::{rest, tasks};
 
@@ -56,8 +58,8 @@ pub(super) fn machines(facts: Facts, all: Memo<Vec<Machine>>) -> AnyView {
 }
 
 /// Offers to restart `service`, if the server would agree. Reports the result even if the user has left the page.
-pub(super) fn restart(session: Session, facts: Facts, service: Memo<Option<String>>) -> AnyView {
-    let offered = memo(move || if facts.read().as_ref()?.restartable { service.get() } else { None });
+pub(super) fn restart(session: Session, service: Fetched<ServiceStatus>) -> AnyView {
+    let offered = memo(move || service.map(|it| (it.may_restart && it.facts.restartable).then(|| it.name.clone()))?);
     let button = move |name: String| {
         let send = move || {
             let name = name.clone();

@@ -1,6 +1,7 @@
 //! The page of a service of several names: its three facts, its machines, and the history of all its names.
 
 use dashboard::api::RestError;
+use dashboard::releases::locks::Artifact;
 use dashboard::releases::machines::Machine;
 use dashboard::releases::services::{self, Change, NameHistory};
 use dashboard::{format, route, views};
@@ -11,7 +12,8 @@ use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::{FileId, UserId};
 
-use super::state::{NamePage, acting_user, may_change};
+use super::locks::Locks;
+use super::state::{NamePage, owner};
 use super::{operation, operations, overview};
 use crate::components::focus;
 use crate::components::list_controls::{PAGE_ROWS, show_more};
@@ -21,7 +23,7 @@ use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_events, refetch_on_fleet_change};
 use crate::rest::releases::Topic;
 use crate::session::Session;
-use crate::{rest, server_url};
+use crate::{rest, server_url, user};
 
 const TITLE_ID: &str = "service-title";
 
@@ -49,13 +51,22 @@ impl ServicePage {
 
         let is_own = move |release: &&ReleaseOut| release.services.contains(&name.get_value());
         let releases = memo(move || all.or_default(|all| all.iter().filter(is_own).cloned().collect::<Vec<_>>()));
-        let files =
-            move || releases.read().iter().map(|it| (acting_user(session, it), it.id.clone())).collect::<Vec<_>>();
+        let files = move || releases.read().iter().map(|it| (owner(session, it), it.id.clone())).collect::<Vec<_>>();
         let input = move || (!document().hidden()).then(files);
         let histories = Fetched::new();
         refetch_on_events(session, input, histories, move |files| async move { histories.set(fetch(files).await) });
 
         Self { status, releases, histories }
+    }
+
+    /// Reactive.
+    fn artifacts(self) -> Vec<Artifact> {
+        let may_write = user::permissions().write_files;
+        let mut artifacts: Vec<_> = self.releases.read().iter().map(Artifact::of).collect();
+        self.status.map(|status| {
+            artifacts.extend(status.names.iter().filter_map(|member| Artifact::unpublished(member, may_write)));
+        });
+        artifacts
     }
 
     /// Reactive.
@@ -83,8 +94,7 @@ pub(super) fn page(session: Session, all: Fetched<Vec<ReleaseOut>>, name: &str) 
     let facts = memo(move || page.status.map(|status| status.facts.clone()));
     let machines =
         memo(move || page.status.map(|it| it.machines.iter().map(Machine::from).collect()).unwrap_or_default());
-    let may_change = move || page.releases.read().iter().any(|release| may_change(session, release));
-    let restartable = memo(move || if may_change() { page.status.map(|status| status.name.clone()) } else { None });
+    let locks = Locks::new(session, facts, memo(move || page.artifacts()), TITLE_ID);
     let topic = memo(move || page.status.map(|status| Topic::Service(status.name.clone())));
 
     let subject =
@@ -101,10 +111,11 @@ pub(super) fn page(session: Session, all: Fetched<Vec<ReleaseOut>>, name: &str) 
                 <a class="muted" href=route::RELEASES>"← Releases"</a>
                 <div class="title">
                     <h2 id=TITLE_ID tabindex="-1"><span class="muted">"Service "</span><span class="name">{printable(name)}</span></h2>
-                    <div class="deeds">{overview::restart(session, facts, restartable)}</div>
+                    <div class="deeds">{overview::restart(session, page.status)}{locks.buttons()}</div>
                     <Curl lines=Signal::stored(vec![format!("curl {}", format::quoted(&url))]) />
                 </div>
                 {part(move || page.status.status("this service"))}
+                {locks.panel(true)}
                 {overview::summaries(facts, operation)}
             </section>
             {overview::machines(facts, machines)}

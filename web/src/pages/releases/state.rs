@@ -1,26 +1,17 @@
 //! The data and requests that the parts of a name's page share.
 
 use dashboard::api::RestError;
+use dashboard::releases::comparison::Comparison;
+use dashboard::releases::rights::Control;
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, UserId};
-use shared::wire::accounts::UserRole;
 
 use crate::refetch::{Fetched, refetch};
 use crate::rest::fleet::Page;
 use crate::session::Session;
 use crate::{rest, tasks, user};
-
-#[derive(Clone, PartialEq)]
-pub(super) enum Comparison {
-    /// The open rollout, or else the latest version, against its predecessor.
-    Newest,
-    /// A version against its predecessor.
-    Version(u64),
-    /// `from` is the latest version when the confirmation opened.
-    Rollback { from: u64, to: u64 },
-}
 
 /// The state of the page. Copies share it.
 #[derive(Clone, Copy)]
@@ -53,13 +44,18 @@ impl NamePage {
         page
     }
 
-    pub(super) fn acting_user(self) -> UserId {
-        untrack(|| self.release.map(|it| acting_user(self.session, it)).unwrap_or_else(|| self.session.user.get()))
+    pub(super) fn owner(self) -> UserId {
+        untrack(|| self.release.map(|it| owner(self.session, it)).unwrap_or_else(|| self.session.user.get()))
     }
 
     /// Reactive.
-    pub(super) fn may_change(self) -> bool {
-        self.release.map(|release| may_change(self.session, release)) == Some(true)
+    pub(super) fn offers(self, control: Control) -> bool {
+        self.release.map(|release| control.is_allowed(release.right, user::is_scoped())) == Some(true)
+    }
+
+    /// Reactive.
+    pub(super) fn may_download(self) -> bool {
+        self.release.map(|release| release.may_download) == Some(true)
     }
 
     /// Sends a request, and reports its result even if the user has left the page.
@@ -67,7 +63,7 @@ impl NamePage {
         if !self.session.may_act() {
             return;
         }
-        let user = self.acting_user();
+        let user = self.owner();
         let id = self.id.get_value();
         let done = done.to_owned();
         tasks::spawn(async move {
@@ -82,20 +78,12 @@ impl NamePage {
         let is_found = release.is_ok();
         self.release.set(release);
         if is_found {
-            self.history.set(rest::releases::history(&self.acting_user(), &id).await);
+            self.history.set(rest::releases::history(&self.owner(), &id).await);
         }
     }
 }
 
-/// Returns the user on whose behalf requests run: the owner for an admin.
-pub(super) fn acting_user(session: Session, release: &ReleaseOut) -> UserId {
-    match user::parse_user(&release.owner_id) {
-        Some(owner) if user::role() == UserRole::Admin => owner,
-        Some(_) | None => session.user.get(),
-    }
-}
-
-/// Reactive.
-pub(super) fn may_change(session: Session, release: &ReleaseOut) -> bool {
-    user::permissions().write_files && (release.owner_id == session.user.get().as_str() || user::permissions().admin)
+/// Returns the user that a request about `release` names. The server still records it under the signed-in user.
+pub(super) fn owner(session: Session, release: &ReleaseOut) -> UserId {
+    user::parse_user(&release.owner_id).unwrap_or_else(|| session.user.get())
 }
