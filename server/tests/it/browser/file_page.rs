@@ -69,8 +69,8 @@ mod slow {
             assert!(code == 0 && stdout.starts_with("song.txt v2: known to 5 of 5 peers, "), "{stdout}{stderr}");
             assert!(stdout.lines().any(|line| line.starts_with("metadata ") && line.ends_with('█')), "{stdout}");
         }
-        let (code, _, stderr) = grapevine(&["way", &stored.id, &url]);
-        assert!(code == 1 && stderr.contains("pass --user"), "{stderr}");
+        let (code, stdout, stderr) = grapevine(&["way", &stored.id, &url]);
+        assert!(code == 0 && stdout.starts_with("song.txt v2: "), "an ID needs no user: {stdout}{stderr}");
         browser.wait_for_count("table.rollout tr[data-state='done']", 5).await;
         let saved = tempfile::tempdir().unwrap();
         browser
