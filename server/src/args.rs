@@ -87,7 +87,7 @@ pub(crate) const URL_FLAG: &str = "url_flag";
 pub struct Cli {
     /// TOML file with flag values. Use one table per command, such as `[serve]` or `[bench.gossip]`, and put global
     /// options before the first table. Flags override environment variables, which override the file. Empty variables
-    /// are ignored, unless they restrict a push, a token or a user. Without this option and `--data-dir`, administrative commands read /etc/grapevine/grapevine.toml if
+    /// are ignored, unless they restrict a push, a promotion, a token or a user. Without this option and `--data-dir`, administrative commands read /etc/grapevine/grapevine.toml if
     /// it exists.
     #[arg(long, global = true, value_name = "FILE", value_parser = path(), env = "GRAPEVINE_CONFIG", help_heading = GLOBAL_OPTIONS, display_order = 1000)]
     pub config: Option<PathBuf>,

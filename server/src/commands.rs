@@ -220,8 +220,10 @@ pub fn execute(command: Command, config: Option<PathBuf>) -> anyhow::Result<()> 
         Command::Policy(flags) => block_on(rollout::policy(flags)),
         Command::Rollout(command) => block_on(rollout::control(command)),
         Command::Promote(flags) => block_on(names::promote(flags)),
-        Command::Lock(flags) => block_on(rollout::set_locks(flags.subject, Some(LockIn { message: flags.message }))),
-        Command::Unlock(flags) => block_on(rollout::set_locks(flags, None)),
+        Command::Lock(flags) => {
+            block_on(rollout::set_locks(flags.name, flags.common, Some(LockIn { message: flags.message })))
+        }
+        Command::Unlock(flags) => block_on(rollout::set_locks(flags.name, flags.common, None)),
         Command::Rollback(flags) => block_on(rollback::run(flags)),
         Command::Restart(flags) => block_on(operate::restart(flags)),
         Command::Machines(flags) => block_on(client::run_machines(flags)),

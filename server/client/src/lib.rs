@@ -23,7 +23,7 @@ mod report;
 mod retry;
 pub mod rollout;
 pub mod services;
-pub mod spelling;
+mod spelling;
 pub mod status;
 mod terminal;
 pub mod trace;

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use futures_util::TryStreamExt as _;
 use grapevine_base::hint::Hint;
 use grapevine_base::names::Name;
+use grapevine_base::spelling::assume_reader;
 use shared::format::printable;
 use shared::wire::rest::FileOut;
 
@@ -64,7 +65,10 @@ impl Session {
 
     pub(crate) async fn latest(&self, name: &Name) -> Result<FileOut, PublishError> {
         match self.client.named(name).await? {
-            Some(latest) => Ok(latest),
+            Some(latest) => {
+                assume_reader(Some(&latest.owner_id));
+                Ok(latest)
+            }
             None => Err(self.unknown(name).await),
         }
     }

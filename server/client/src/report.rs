@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::io::{self, Write};
 
 use grapevine_base::hint::Hint;
+use grapevine_base::spelling::spelled;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause, UNKNOWN_NAME};
 use grapevine_control::wire::halt::Halt;
 use grapevine_control::wire::wait::{WAITING, Wait, Waiter};
 use shared::format::{counted, printable};
 use shared::wire::fleet::RolloutState;
 
-use crate::spelling::spelled;
 use crate::terminal::align;
 
 pub(crate) const REMOVED: &str = "no longer deployed on any machine";

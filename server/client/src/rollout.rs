@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::io::{self, Write};
 
 use grapevine_base::hint::Hint;
+use grapevine_base::spelling::spelled;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::deploy_report::{MISCONFIGURED, waiting_for};
 use grapevine_control::wire::policy::{Policy, Stage};
@@ -13,7 +14,6 @@ use shared::format::{counted, listed, printable};
 use shared::wire::fleet::RolloutState;
 
 use crate::report;
-use crate::spelling::spelled;
 
 /// Prints the state, and the machines that have failed or, after an abort, do not run the version below the rollout.
 /// `down` has the machines that have failed that version.

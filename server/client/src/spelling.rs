@@ -1,30 +1,11 @@
-//! Spells the names of artifacts so that the reader of the output can type them.
-//!
-//! A name without an owner means an artifact of the user who runs the command. Any other artifact is `OWNER/NAME`.
-
-use std::sync::OnceLock;
+//! Finds out who reads a command's output, for [`grapevine_base::spelling`].
 
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_base::spelling::{assume_reader, spelled};
 use shared::ids::UserId;
 
 use crate::client::Client;
 use crate::error::ClientError;
-
-/// The inner `None` is a command without a user, on a server without accounts.
-static READER: OnceLock<Option<String>> = OnceLock::new();
-
-/// Returns untrusted text. Until the reader is known, the command has met only the reader's own artifacts.
-pub fn spelled(owner: &str, name: &str) -> String {
-    match READER.get() {
-        Some(reader) if reader.as_deref() != Some(owner) => format!("{owner}/{name}"),
-        _ => name.to_owned(),
-    }
-}
-
-/// Names the reader, unless that is known already.
-pub fn assume_reader(user: Option<&str>) {
-    READER.get_or_init(|| user.map(str::to_owned));
-}
 
 impl Client {
     /// Returns the user whose artifact a name without an owner means, and makes that user the reader.

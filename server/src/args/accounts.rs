@@ -49,7 +49,7 @@ pub enum User {
 pub enum Token {
     /// Create an API token for a user. The token is printed once and cannot be retrieved later.
     #[command(after_help = "Examples:\n  grapevine token create alice --read-only --expires 90d\n  \
-        grapevine token create ci --scope 'web/*' --description 'GitHub Actions'")]
+        grapevine token create ci --scope 'web/*' --description github-actions")]
     Create(CreateToken),
     /// Revoke an API token.
     #[command(after_help = "Examples:\n  grapevine token revoke 3f9a1c07b2e4")]

@@ -103,18 +103,21 @@ impl PolicyFlags {
 /// Arguments of `grapevine lock`.
 #[derive(Debug, Clone, Args)]
 pub struct Lock {
-    #[command(flatten)]
-    pub subject: Unlock,
+    /// Artifact, or service with all its artifacts that you may operate.
+    #[arg(value_name = "NAME", env = "GRAPEVINE_LOCK_NAME")]
+    pub name: Name,
     /// Why releases must stop, in at most 1,000 bytes. Each refusal shows it.
     #[arg(short, long, value_name = "REASON", value_parser = crate::args::values::message, allow_hyphen_values = true, env = "GRAPEVINE_MESSAGE")]
     pub message: Option<String>,
+    #[command(flatten)]
+    pub common: NameFlags,
 }
 
 /// Arguments of `grapevine unlock`.
 #[derive(Debug, Clone, Args)]
 pub struct Unlock {
     /// Artifact, or service with all its artifacts that you may operate.
-    #[arg(value_name = "NAME", env = "GRAPEVINE_LOCK_NAME")]
+    #[arg(value_name = "NAME", env = "GRAPEVINE_UNLOCK_NAME")]
     pub name: Name,
     #[command(flatten)]
     pub common: NameFlags,

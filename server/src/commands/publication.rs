@@ -4,8 +4,8 @@ use std::io::{self, Write as _};
 
 use anyhow::anyhow;
 use grapevine_base::hint::Hint;
+use grapevine_base::spelling::{assume_reader, spelled};
 use grapevine_client::publish::{Session, print};
-use grapevine_client::spelling::{assume_reader, spelled};
 use grapevine_client::wait::Wait;
 use grapevine_client::wait::delivery::Delivery;
 use grapevine_client::wait::operation::Followed;
@@ -39,6 +39,9 @@ pub(super) async fn report_pushed(
     waiting: &WaitFlags,
     json: bool,
 ) -> anyhow::Result<()> {
+    // A name that was typed without an owner is the reader's own.
+    assume_reader(Some(&published.file.owner_id));
+
     if !json && published.operation.is_some() {
         remark([format!("dashboard: {}", session.page(&published.file))]);
         if let Ok(Some(release)) = session.release(&published.file).await {
@@ -71,9 +74,6 @@ pub(super) async fn report(
     &WaitFlags { operation: flags, min, accept_legacy }: &WaitFlags,
     json: bool,
 ) -> anyhow::Result<()> {
-    // A name without an owner was the reader's own, but the other members of its set need not be.
-    assume_reader(Some(&published.file.owner_id));
-
     // A host that records no operations may still have begun a rollout.
     let has_sequel = published.operation.is_some() || published.stages.is_some();
     let waits = !flags.detach && (has_sequel || flags.wait.is_some() || min.is_some());

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use grapevine_base::hint::Hint;
+use grapevine_base::names::Name;
 use grapevine_client::publish::error::PublishError;
 use grapevine_client::publish::print;
 use grapevine_client::rollout;
@@ -11,7 +12,8 @@ use grapevine_control::wire::rollout::StagesState;
 use shared::format::printable;
 use tracing::warn;
 
-use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags, Unlock};
+use crate::args::names::NameFlags;
+use crate::args::rollout::{PolicyFlags, Rollout, RolloutFlags};
 use crate::commands::connection::{address, classify, session};
 use crate::output::Output;
 
@@ -98,7 +100,7 @@ pub(super) async fn control(command: Rollout) -> anyhow::Result<()> {
 }
 
 /// With `lock`, locks an artifact or a service, and otherwise unlocks it.
-pub(super) async fn set_locks(Unlock { name, common }: Unlock, lock: Option<LockIn>) -> anyhow::Result<()> {
+pub(super) async fn set_locks(name: Name, common: NameFlags, lock: Option<LockIn>) -> anyhow::Result<()> {
     let mut out = Output::default();
     let mut results = Vec::new();
     for (session, name) in session(&common)?.lockable(name).await.map_err(classify)? {

@@ -122,7 +122,7 @@ async fn download_link_names_a_user_but_grants_nothing() {
     let [admin, viewer] =
         [UserRole::Admin, UserRole::Viewer].map(|role| add_user_with_token(&app.dir, &role.to_string(), role));
     assert_problem(get().send().await.unwrap(), 401, "no-token").await;
-    assert_problem(get().bearer_auth(viewer).send().await.unwrap(), 404, "not-found").await;
+    assert_problem(get().bearer_auth(viewer).send().await.unwrap(), 403, "no-right").await;
     assert_eq!(get().bearer_auth(admin).send().await.unwrap().status(), 200);
 }
 

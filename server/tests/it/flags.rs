@@ -39,6 +39,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("data-dir", "elsewhere"),
     ("database-url", "postgres://me:secret@other.example/other"),
     ("deploy", "ci/web=/srv/web"),
+    ("description", "laptop"),
     ("dest", "copy"),
     ("dir", "saved"),
     ("disk-quota", "9"),
@@ -64,6 +65,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("on-held", "/bin/true"),
     ("ops-listen", "127.0.0.1:9"),
     ("path", "site"),
+    ("pattern", "ci/*"),
     ("peer", "127.0.0.1:9"),
     ("peer-host", "127.0.0.2"),
     ("port", "9009"),
@@ -130,12 +132,14 @@ const COMPANIONS: &[(&str, [&str; 2])] = &[
 const NOT_IN_A_FILE: &str = "config";
 /// A version that a job has left in the environment must not choose what a later rollback undoes.
 const WITHOUT_VARIABLE: &str = "rollback --from";
-const RESTRICTIONS: [&str; 10] = [
+const RESTRICTIONS: [&str; 12] = [
     "push --readers",
     "push --exclude",
     "push --exclude-from",
     "push --if-version",
     "push --dry-run",
+    "promote --if-version",
+    "promote --dry-run",
     "token create --scope",
     "token create --read-only",
     "token create --expires",

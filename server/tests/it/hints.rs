@@ -75,15 +75,15 @@ fn server_without_accounts_needs_an_owner_or_a_user() {
         assert!(run(0, args).contains("alice/site  v1"), "{args}");
     }
     assert!(!run(0, "ls other").contains("alice/site"));
-    for command in ["push", "pull", "history", "diff", "rollback", "policy", "rollout pause", "trace", "rm"] {
+    for command in ["push", "pull", "history", "diff", "rollback", "policy", "rollout pause", "lock", "rm"] {
         let refusal = run(1, &format!("{command} site"));
         assert!(refusal.contains("pass --user") && !refusal.contains("authentication"), "{refusal}");
     }
-    assert!(run(2, "push site --name web/nginx").contains("--user"));
+    assert!(run(1, "push site --name web/nginx").contains("--user"));
 
     workspace.write("site/page", "two");
     run(0, "pull alice/site copy");
-    run(0, "promote alice/site alice/prod");
+    run(0, "promote alice/site prod --user alice");
     for command in ["push site --name", "history", "diff", "rollback", "policy", "trace", "rm"] {
         run(0, &format!("{command} alice/site"));
     }

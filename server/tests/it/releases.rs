@@ -183,7 +183,7 @@ async fn viewers_list_every_owners_names_and_histories_but_read_no_content() {
     }
     let promote = reqwest::Client::new().request(Method::POST, format!("{url}/promote")).bearer_auth(&other);
     assert_eq!(promote.json(&serde_json::json!({ "target": "mine" })).send().await.unwrap().status(), 404);
-    assert_eq!(run(&admin, "promote ci/conf ci/prod").status, Some(0));
+    assert_eq!(run(&admin, "promote conf prod --user ci").status, Some(0));
     assert_eq!(run(&ci, "pull prod -").stdout, "one");
     assert!(run(&admin, "diff ci/conf").stdout.contains("-two"));
 }

@@ -4,6 +4,8 @@ pub(crate) mod fixture;
 mod routes;
 
 use grapevine_testbed::fleet::Fleet;
+use reqwest::Method;
+use serde_json::Value;
 
 use self::fixture::{BROKEN, Layout, Team};
 
@@ -45,7 +47,7 @@ pub(crate) async fn bob_stops_and_undoes_a_release_of_ci(fleet: &Fleet, other: &
 
     bob(0, "lock shop -m checkout-is-down", "ci/prod/env: locked by bob: checkout-is-down\nci/prod/shop: locked by");
     bob(0, "rollback ci/prod/shop", "ci/prod/shop v3: 2 of 2 machines done");
-    bob(0, "restart shop", "finished");
+    bob(0, "restart shop", "restarted on 2 of 2");
     assert_eq!([team.live("web-1", 0), team.live("web-2", 0)], ["one", "one"]);
     bob(1, "pull ci/prod/shop", "`grapevine user grant bob publish ci/prod/shop`");
     bob(0, "ls", "ci/prod/shop");
@@ -127,18 +129,18 @@ async fn user_and_token_act_on_the_server_of_the_url() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn name_with_a_slash_has_one_meaning_for_everyone() {
-    let fleet = Fleet::cluster(0, &[]);
+    let fleet = Fleet::cluster(1, &[]);
     let mut team = Team::start(&fleet, &[], &[]).await;
     team.add("ci", "user", &[]);
     team.add("bob", "user", &["publish ci/*"]);
 
     // Nothing has that name yet, so it is Bob's own.
-    assert!(team.push("bob", 0, "bobs", "ci/early").starts_with("ci/early v1:"));
+    assert!(team.push("bob", 0, "bobs", "ci/early").starts_with("bob/ci/early v1:"));
     team.push("ci", 0, "one", "site");
     for (version, who, spelled) in [(2, "ci", "site"), (3, "admin", "ci/site"), (4, "bob", "ci/site")] {
         let printed = team.push(who, 0, who, "ci/site");
         assert!(printed.starts_with(&format!("{spelled} v{version}:")) && !printed.contains("warning"), "{printed}");
-        for command in ["status ci/site", "diff ci/site"] {
+        for command in ["status ci/site --wait", "diff ci/site"] {
             assert!(team.run(who, command).starts_with(spelled), "{who}: {command}");
         }
         team.says(who, 0, "history ci/site", who);
@@ -189,9 +191,17 @@ mod slow {
             "{history}"
         );
 
-        team.says("carl", 1, "rollback ci/prod/shop", "you may not operate every name of the set");
+        team.run("admin", "policy ci/prod/shop --stages 1,pause,100%");
+        team.workspace.write("env/page", "green");
+        team.push("bob", 3, "three", "ci/prod/shop --with ci/prod/env=env --despite-lock");
+        for command in ["rollout pause", "rollout resume", "rollout abort", "rollback"] {
+            team.says("carl", 1, &format!("{command} ci/prod/shop"), "you may not operate every name of the set");
+        }
+        team.run("bob", "rollback ci/prod/shop");
+
+        team.says("carl", 1, "rollback ci/prod/shop --from 2", "you may not operate every name of the set");
         team.run("admin", "user grant carl operate ci/prod/env");
-        team.run("carl", "rollback ci/prod/shop");
+        team.run("carl", "rollback ci/prod/shop --from 2");
         assert_eq!([0, 1].map(|index| team.live("web-2", index)), ["one", "red"]);
     }
 
@@ -219,7 +229,7 @@ mod slow {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn wildcard_never_reaches_a_fleet_configuration() {
-        let fleet = Fleet::cluster(0, &[]);
+        let mut fleet = Fleet::cluster(0, &[]);
         let layout = ("web-1", "shop", &["admin/shop"][..]);
         let mut team = Team::start(&fleet, &[layout], &["--config-from", "admin/fleet"]).await;
         team.add("bob", "user", &["publish admin/*"]);
@@ -241,6 +251,33 @@ mod slow {
         team.run("admin", "user grant bob publish admin/fleet");
         team.workspace.write("fleet/empty.toml", "# two\n");
         team.says("bob", 0, "push fleet --name admin/fleet", "admin/fleet v2: 1 of 1 machine done");
+        team.says("bob", 0, "push fleet --name admin/fleet --dry-run", "admin/fleet, from v2");
+
+        // A group that has scaled to zero applies the latest version when it returns.
+        team.run("admin", "user revoke bob publish admin/fleet");
+        team.machines[0].stop();
+        team.run("admin", "machines forget web-1");
+        fleet.server.stop();
+        fleet.server.restart();
+        team.says("bob", 1, "push fleet --user admin --now", "bob lacks the right `publish` on admin/fleet");
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn grantee_has_idempotency_keys_of_his_own() {
+        let fleet = Fleet::cluster(0, &[]);
+        let mut team = Team::start(&fleet, &[], &[]).await;
+        team.add("bob", "user", &["publish admin/a"]);
+        let client = reqwest::Client::new();
+        let request = |who, method, path| team.request(&client, who, method, path).header("x-user-id", "admin");
+
+        for (who, path) in [("bob", "/names/a"), ("admin", "/names/b")] {
+            assert_eq!(request(who, Method::GET, "/commits/build-42").send().await.unwrap().status(), 404);
+            let upload = request(who, Method::PUT, path).header("idempotency-key", "build-42").body(who);
+            assert_eq!(upload.send().await.unwrap().status(), 201);
+            let outcome: Value =
+                request(who, Method::GET, "/commits/build-42").send().await.unwrap().json().await.unwrap();
+            assert!(path.ends_with(outcome["filename"].as_str().unwrap()), "{outcome}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -254,7 +291,8 @@ mod slow {
         team.push("admin", 0, "fresh", "key --readers role=db,env=prod");
         team.push("bob", 0, "fresher", "admin/key");
 
-        let refusal = "from before its readers were narrowed";
+        let refusal = "admin/key had this content before its readers were narrowed";
+        assert!(team.push("bob", 1, "seen by many", "admin/key").contains(refusal));
         team.says("bob", 1, "rollback admin/key --to 1", refusal);
         team.says("bob", 1, "promote admin/key copy --version 1", refusal);
         team.run("bob", "rollback admin/key --to 2");

@@ -1,5 +1,6 @@
 //! Helpers for REST calls: the API's base URL, permissions, pagination links and error responses.
 
+use shared::format::printable;
 use shared::wire::accounts::UserRole;
 use shared::wire::rest::Problem;
 
@@ -31,6 +32,13 @@ pub enum RestError {
     File(String),
     #[error("browser operation failed: {0}")]
     Browser(String),
+}
+
+impl RestError {
+    /// Refuses what the user selected or entered. `reason` may quote it.
+    pub fn refusal(reason: &str) -> Self {
+        Self::File(printable(&format!("{reason}.")))
+    }
 }
 
 /// The actions that the dashboard offers. The server enforces permissions independently.

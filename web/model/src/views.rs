@@ -25,6 +25,9 @@ pub mod upload;
 
 use leptos::prelude::*;
 
+/// Returns the seconds since an RFC 3339 time.
+pub type Age = fn(&str) -> u64;
+
 pub(crate) fn list(items: impl IntoIterator<Item = AnyView>) -> AnyView {
     Vec::from_iter(items).into_any()
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use futures_util::try_join;
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_base::spelling::spell_in_full;
 use shared::wire::accounts::UserRole;
 
 use crate::error::ClientError;
@@ -33,7 +34,14 @@ impl Session {
         {
             return Err(ambiguous(&theirs, &user).into());
         }
-        Ok(self.for_owner_of(theirs))
+
+        let (session, name) = self.for_owner_of(theirs.clone());
+        if !session.reaches(&theirs).await? {
+            return Err(PublishError::Refused(format!(
+                "cannot address {theirs}, because the server or a proxy takes this request for one about your own artifact"
+            )));
+        }
+        Ok((session, name))
     }
 
     /// Like [`Self::address`], for an `OWNER/NAME` that the server has sent.
@@ -46,6 +54,30 @@ impl Session {
         let client = self.client.acting_for(Some(name.owner.clone()));
         let (latest, is_deployed) = try_join!(client.named(&name.name), client.is_deployed(name))?;
         Ok(is_deployed || latest.is_some_and(|latest| latest.owner_id == name.owner.as_str()))
+    }
+
+    /// A proxy may replace `X-User-Id`, and behind one that authenticates users, it counts only for an account.
+    async fn reaches(&self, QualifiedName { owner, name }: &QualifiedName) -> Result<bool, ClientError> {
+        if let Some(latest) = self.client.named(name).await? {
+            return Ok(latest.owner_id == owner.as_str());
+        }
+        let me = self.client.me().await?;
+        Ok(me.role != UserRole::Admin || me.user.as_deref() == Some(owner.as_str()))
+    }
+
+    /// Lets the output tell a new artifact `A/B` of the user's own from the artifact `B` of `A`, which they may have meant.
+    pub(super) async fn disambiguate_new(&self, name: &Name) -> Result<(), ClientError> {
+        let Some((first, _)) = name.as_str().split_once('/') else { return Ok(()) };
+        let me = self.client.me().await?;
+        let is_user = me.user.as_deref() == Some(first)
+            || me.grants.iter().any(|grant| grant.pattern.starts_with(&format!("{first}/")))
+            || (me.authenticated
+                && me.role == UserRole::Admin
+                && self.client.users().await?.iter().any(|user| user.name == first));
+        if is_user {
+            spell_in_full();
+        }
+        Ok(())
     }
 
     /// Stops a user from beginning an artifact `name` if they probably mean another owner's, which they have a right on. No

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
+use grapevine_base::spelling::spelled;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut, SkipCause};
 use grapevine_control::wire::deploy_status::{Outcome, VersionOut};
 use grapevine_control::wire::lock::LockOut;
@@ -16,7 +17,6 @@ use shared::wire::rest::FileOut;
 use crate::deployed::Deployed;
 use crate::duplicates::Duplicates;
 use crate::report;
-use crate::spelling::spelled;
 pub use crate::terminal::print_json as json;
 use crate::terminal::{align, shorten, whole_seconds};
 

@@ -2,6 +2,7 @@
 
 use grapevine_base::hint::Hint;
 use grapevine_base::names::{Name, QualifiedName};
+use grapevine_base::spelling::spelled;
 use grapevine_control::rollout::rollback::Goal;
 use grapevine_control::wire::facts::{FleetFacts, HealthState};
 use grapevine_control::wire::publication::PublishOut;
@@ -14,7 +15,6 @@ use crate::client::names::Restore;
 use crate::error::ClientError;
 use crate::publish::error::PublishError;
 use crate::publish::{Session, warn};
-use crate::spelling::spelled;
 
 /// A plan that changes, joins or reports something.
 #[derive(Debug)]
@@ -185,7 +185,9 @@ impl Session {
             }
             (RollbackAction::NoEarlierVersion, _) => "has no earlier version whose content is retained".to_owned(),
             (RollbackAction::NoGoodVersion, _) => {
-                format!("has no earlier version that is known to be good; see {history}, and run {}", planned.choices())
+                let choices = planned.choices();
+                let remedy = if choices.is_empty() { choices } else { format!(", and run {choices}") };
+                format!("has no earlier version that is known to be good; see {history}{remedy}")
             }
             (RollbackAction::Ambiguous, _) => {
                 let current = operation.map_or_default(|id| {
@@ -253,6 +255,8 @@ impl Session {
     /// Lists the commands for a service's names. It chooses none, because a name may belong to many other services.
     async fn explain_service(&self, name: &Name) -> Option<PublishError> {
         let service = self.client.once().service(name.as_str()).await.ok()?;
+        self.client.reader().await.ok()?;
+
         let published = service.names.iter().filter(|it| it.version.is_some());
         let names = published.filter_map(|it| it.name.parse::<QualifiedName>().ok());
         let commands = names.map(|it| Hint::for_name("rollback", it.owner.as_str(), it.name.as_str()).to_string());

@@ -28,6 +28,7 @@ impl Target {
         let before = session.client.named(&name).await?;
         if before.is_none() {
             session.refuse_namesake(&name).await?;
+            session.disambiguate_new(&name).await?;
         }
         Ok(Self { session, name, before, if_version })
     }

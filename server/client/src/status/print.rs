@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use grapevine_base::spelling::spelled;
 use grapevine_control::wire::delivery::DeliveryOut;
 use grapevine_control::wire::facts::FleetFacts;
 use grapevine_control::wire::release_status::ReleaseOut;
@@ -9,7 +10,6 @@ use shared::format::counted;
 
 use crate::duplicates::Duplicates;
 use crate::machines::summary;
-use crate::spelling::spelled;
 use crate::status::Listing;
 use crate::terminal::{align, print_json};
 use crate::wait::delivery::Delivery;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use grapevine_base::spelling::spelled;
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use grapevine_control::wire::facts::Changing;
 use grapevine_control::wire::lock::Lock;
@@ -15,7 +16,6 @@ use crate::client::Client;
 use crate::client::routes::RolloutQuery;
 use crate::error::ClientError;
 use crate::facts;
-use crate::spelling::spelled;
 use crate::wait::board::is_in_place;
 use crate::wait::notices::Notices;
 use crate::wait::verdict::Terms;

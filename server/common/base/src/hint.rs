@@ -5,6 +5,8 @@ use std::sync::OnceLock;
 
 use shared::format::printable;
 
+use crate::spelling::is_reader;
+
 static CONTEXT: OnceLock<Context> = OnceLock::new();
 
 /// The settings of this process that a suggested command needs. Flags are pairs of a long name and a value.
@@ -48,8 +50,11 @@ impl Hint {
         Self { command, flags: Context::current().connection, ..Self::default() }
     }
 
-    /// Suggests a command for one of `owner`'s names, in a spelling that every reader can type.
+    /// Suggests a command for one of `owner`'s names, with the owner unless that is known to be the reader.
     pub fn for_name(command: &'static str, owner: &str, name: &str) -> Self {
+        if is_reader(owner) {
+            return Self::client(command).operand(name);
+        }
         if owner.contains('/') {
             // `OWNER/NAME` ends the owner at its first slash.
             return Self::client(command).operand(name).user(owner);

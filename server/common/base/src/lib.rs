@@ -29,6 +29,7 @@ pub mod rlimit;
 pub mod run_as;
 pub mod secret;
 pub mod shutdown;
+pub mod spelling;
 pub mod text;
 pub mod throttle;
 pub mod timers;

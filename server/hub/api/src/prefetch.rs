@@ -10,8 +10,8 @@ use shared::hybrid_clock::Stamp;
 use shared::ids::Version;
 use shared::wire::update::FileUpdate;
 
+use crate::AppState;
 use crate::error::ApiError;
-use crate::{AppState, publishing};
 
 /// Stands for the file of a name that has none yet.
 const NEW_FILE: &str = "upload:new";

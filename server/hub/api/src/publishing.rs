@@ -12,7 +12,7 @@ use grapevine_storage::store::commit::{CommitError, Content, Effect, Outcome, Re
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::readers::{Readers, ReadersError};
-use shared::ids::{ContentHash, FileId};
+use shared::ids::{ContentHash, FileId, UserId};
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -26,8 +26,9 @@ pub(crate) async fn run<Work: Future<Output = Result<Response<Body>, ApiError>> 
     headers: HeaderMap,
     work: impl FnOnce(AppState, Request, HeaderMap) -> Work + Send + 'static,
 ) -> Result<Response<Body>, ApiError> {
-    let guard = state.keys.take(&headers, &request.user)?;
-    request.key = guard.as_ref().map(|guard| guard.key().to_owned());
+    let grantee = request.grantee.as_ref();
+    let guard = state.keys.take(&headers, grantee.unwrap_or(&request.user))?;
+    request.key = guard.as_ref().map(|guard| stored_key(grantee, guard.key()));
     let tasks = state.tasks.clone();
     let reserved = async move {
         let _guard = guard;
@@ -42,6 +43,11 @@ pub(crate) async fn run<Work: Future<Output = Result<Response<Body>, ApiError>> 
         response
     };
     tasks.spawn(reserved).await?
+}
+
+/// Keys are stored under the artifact's owner. No header has a line break, so a grantee cannot use up one of the owner's.
+pub(crate) fn stored_key(grantee: Option<&UserId>, key: &str) -> String {
+    grantee.map_or_else(|| key.to_owned(), |grantee| format!("{key}\n@{grantee}"))
 }
 
 /// Commits `content`, tells the machines what they must do, and describes the result for the audit log. Must not be
@@ -93,7 +99,9 @@ pub(crate) async fn commit_set(
     for (position, (request, content)) in members.into_iter().enumerate() {
         let (mut request, former_set) = prepare(state, request).await?;
         // A key stores one outcome. No header has a line break, so these are no other request's.
-        request.key = request.key.map(|key| if position == 0 { key } else { format!("{key}\n{position}") });
+        if position > 0 {
+            request.key = request.key.map(|key| stored_key(request.grantee.as_ref(), &format!("{key}\n{position}")));
+        }
         former_sets.extend(former_set);
         prepared.push((request, content));
     }
@@ -251,6 +259,7 @@ fn refusal(target: &Target, error: CommitError) -> ApiError {
         }
         CommitError::Store(error) => error.into(),
         CommitError::Readers(ReadersError::Fixed(_)) => ApiError::Rejected(StatusCode::FORBIDDEN, error.to_string()),
+        CommitError::Readers(ReadersError::Exposed(_)) => ApiError::NoRight(error.to_string()),
         CommitError::Changed => changed(),
         CommitError::Displaced(_) => ApiError::Rejected(StatusCode::FAILED_DEPENDENCY, error.to_string()),
         CommitError::NoMachine | CommitError::NotKept(_) | CommitError::Uneven => {

@@ -61,10 +61,10 @@ impl Visibility {
         }
     }
 
-    /// Applies the client's present rights. If its grants have changed, it needs a new snapshot.
+    /// Applies the client's present rights. If they have changed, it needs a new snapshot.
     pub(crate) fn update(&mut self, rights: &Rights) {
         if let Self::User(visibility) = self
-            && visibility.rights.grants() != rights.grants()
+            && visibility.rights.differs_from(rights)
         {
             visibility.rights = rights.clone();
             visibility.has_changed = true;

@@ -36,6 +36,9 @@ impl Fleet {
     pub async fn record_deployments_in(&self, store: Store) -> Result<(), StoreError> {
         let stored = store.live_releases().await?;
         self.update(|roster| roster.load_live(stored));
+        let configurations = store.configurations().await?;
+        self.0.roster.lock().load_configurations(configurations);
+
         *self.0.recorder.lock().await = Some(Recorder { store, pending: DeploymentChanges::default() });
         let fleet = self.clone();
         self.0.tasks.spawn(async move {
@@ -51,6 +54,8 @@ impl Fleet {
     pub async fn record_deployments(&self) {
         let mut recorder = self.0.recorder.lock().await;
         let Some(Recorder { store, pending }) = &mut *recorder else { return };
+        self.record_configurations(store).await;
+
         self.0.roster.lock().take_deployment_changes(pending);
         if pending.is_empty() {
             return;
@@ -59,6 +64,14 @@ impl Fleet {
             Ok(()) => *pending = DeploymentChanges::default(),
             // The store reports outages and full disks.
             Err(error) => debug!("[Fleet] failed to record the results of deployments: {}", explain(&error)),
+        }
+    }
+
+    async fn record_configurations(&self, store: &Store) {
+        let unsaved = self.0.roster.lock().configurations.unsaved.clone();
+        // The store reports outages and full disks, and the next call tries again.
+        if !unsaved.is_empty() && store.add_configurations(unsaved.clone()).await.is_ok() {
+            self.0.roster.lock().configurations.unsaved.retain(|name| !unsaved.contains(name));
         }
     }
 

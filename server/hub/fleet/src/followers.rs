@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
@@ -51,6 +52,11 @@ impl Follower {
 }
 
 impl Fleet {
+    /// Returns the artifacts that any machine has ever followed.
+    pub fn configurations(&self) -> Arc<BTreeSet<NameKey>> {
+        Arc::clone(&self.0.roster.lock().configurations.all)
+    }
+
     pub fn has_followers(&self, name: &QualifiedName) -> bool {
         let key = name.key();
         self.0.roster.lock().machines().values().any(|machine| configuration(machine, key).is_some())

@@ -10,6 +10,7 @@
 
 mod background;
 pub mod companions;
+mod configurations;
 mod delivery;
 mod deployers;
 mod deployments;

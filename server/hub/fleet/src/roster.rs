@@ -49,6 +49,7 @@ use shared::wire::status::{NameKey, Rejections, Revision};
 use shared::wire::update::FileUpdate;
 use tokio::time::Instant;
 
+use crate::configurations::Configurations;
 use crate::delivery::Delivery;
 use crate::machine::Machine;
 use crate::roster::deployments::Unrecorded;
@@ -96,6 +97,7 @@ pub(crate) struct Roster {
     watched: BTreeMap<(FileId, Version), (OperationId, OperationKind)>,
     /// The latest operations that this host has stored, and told the machines of.
     pub(crate) begun: BTreeSet<OperationId>,
+    pub(crate) configurations: Configurations,
     /// The origin peer's rejections, and the time of the latest.
     origin_rejections: Option<(Rejections, Instant)>,
     done_seconds: Histogram,
@@ -126,6 +128,7 @@ impl Roster {
             restarts: BTreeMap::new(),
             watched: BTreeMap::new(),
             begun: BTreeSet::new(),
+            configurations: Configurations::default(),
             origin_rejections: None,
             done_seconds: Histogram::new(summary::DONE_BUCKETS),
             names_changed: true,

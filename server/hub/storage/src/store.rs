@@ -15,6 +15,7 @@ pub mod cases;
 mod catalogue;
 mod changes;
 pub mod commit;
+mod configurations;
 mod content;
 pub mod delta;
 pub mod deployments;

@@ -285,7 +285,7 @@ mod slow {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn admin_sets_a_policy_without_naming_its_owner() {
+    async fn admin_sets_the_policy_of_a_deployed_or_new_artifact() {
         let fleet = Fleet::cluster(0, &[]);
         let workspace = Operator::new(&fleet).workspace;
         let administer = |args: &str| workspace.run(&format!("{args} --data-dir {}", fleet.server.dir().display()));
@@ -299,9 +299,12 @@ mod slow {
             Outcome::from(output.unwrap())
         };
         eventually("the deployment is listed", async || run("root", "machines").stdout.contains("alice/fleet")).await;
-        for (given, name) in [("fleet", "fleet"), ("alice/blog", "blog")] {
+
+        let unqualified = run("root", "policy fleet --soak 7s");
+        assert!(unqualified.status == Some(2) && unqualified.stderr.contains("alice/fleet"), "{unqualified:#?}");
+        for (given, name) in [("alice/fleet", "fleet"), ("blog --user alice", "blog")] {
             let set = run("root", &format!("policy {given} --soak 7s"));
-            assert!(set.stderr.contains("acting for the user alice"), "{set:#?}");
+            assert_eq!(set.status, Some(0), "{set:#?}");
             assert!(run("alice", &format!("policy {name}")).stdout.contains("--soak 7s"));
         }
         run("alice", "policy blog --clear");

@@ -34,9 +34,9 @@ fn admin_is_pointed_to_the_owner_instead_of_creating_a_second_name() {
         ("push app --name shop/prod --dry-run", "ci/shop/prod"),
         ("promote hotfix shop/prod", "ci/shop/prod"),
     ] {
-        assert!(run(&admin, 2, args).contains(&format!("publish to {name} instead")), "{args}");
+        assert!(run(&admin, 2, args).contains(&format!("write {name} instead")), "{args}");
     }
-    assert!(run(&admin, 0, "push app --user oncall").contains("publish to ci/app"));
+    assert_eq!(run(&admin, 0, "push app --user oncall"), "");
     assert_eq!(run(&admin, 0, "push app"), "");
     assert_eq!(run(&other, 0, "push app"), "", "a user must not learn of another's names");
 }
@@ -54,31 +54,31 @@ mod slow {
     use super::*;
 
     #[tokio::test]
-    async fn own_name_with_its_owner_is_refused_if_it_exists_or_is_deployed() {
+    async fn name_with_its_owner_means_that_artifact_if_it_exists_or_is_deployed() {
         let fleet = Fleet::open(0, &[]);
         let workspace = Workspace::new(&fleet);
         let _web = fleet.peer("web", &["--deploy", &format!("alice/site={}", workspace.path("live").display())]);
         fleet.wait_for_machine("web", MachineState::Online).await;
         workspace.write("app", "one");
-        workspace.refuses("push app --name alice/site", "omit the owner: --name site");
+        assert!(workspace.run("push app --name alice/site").starts_with("site v1:"));
         workspace.run("push app");
-        workspace.refuses("push app --name alice/app", "omit the owner: --name app");
+        assert_eq!(workspace.run("push app --name alice/app"), "app v1: unchanged\n");
+        assert_eq!(workspace.run("push app --name alice/app --user bob"), "alice/app v1: unchanged\n");
         workspace.refuses("push app --name app\u{a0}", "stray spaces");
-        workspace.refuses("rm alice/app", "omit the owner");
         assert_eq!(workspace.run("history alice/app"), workspace.run("history app"));
         for command in ["pull", "rm", "history", "rollback"] {
-            workspace.refuses(&format!("{command} alice/app --user bob"), "pass --user alice");
             for name in ["apq", "alice/apq", "web/app"] {
-                workspace.refuses(&format!("{command} {name}"), &format!("no file named {name}; list names"));
+                workspace.refuses(&format!("{command} {name}"), &format!("no file named {name}"));
             }
         }
-        workspace.refuses("push app --name alice/site --user bob", "pass --user alice");
 
-        for name in ["alice/notes", "notes", "alice/notes"] {
-            workspace.run(&format!("push app --name {name}"));
-        }
+        assert!(workspace.run("push app --name alice/notes").starts_with("alice/alice/notes v1:"));
+        workspace.run("push app --name notes");
+        workspace.refuses("rm alice/notes", "write notes, and for your own, write alice/alice/notes");
+        workspace.run("rm alice/alice/notes");
+        workspace.refuses("rm alice/alice/notes", "no file named");
         let names: Vec<String> = workspace.json::<Vec<FileOut>>("ls").into_iter().map(|file| file.filename).collect();
-        assert_eq!(names, ["alice/notes", "app", "notes"]);
+        assert_eq!(names, ["app", "notes", "site"]);
     }
 
     #[tokio::test]
@@ -103,7 +103,6 @@ mod slow {
         };
 
         workspace.write("site", "one");
-        run(&ci, 2, "push site --name ci/site");
         run(&admin, 0, "push site --name ci/site --wait");
         assert_eq!(audited(), json!(["oncall", "ci", "site", 1]));
         workspace.write("site", "two");
@@ -117,14 +116,13 @@ mod slow {
         assert_eq!(run(&admin, 0, "history ci/site").lines().take_while(|it| !it.is_empty()).count(), 4);
 
         run(&other, 2, "rm ci/site");
-        run(&other, 1, "rm site --user ci");
+        run(&other, 1, "push site --user ci");
         assert_eq!(audited(), json!(["alice", "ci", null, null]));
         for (token, count) in [(&admin, 1), (&ci, 1), (&other, 0)] {
             let request =
                 reqwest::Client::new().get(format!("{}/machines?deploys=ci/site", fleet.url)).bearer_auth(token);
             assert_eq!(request.send().await.unwrap().json::<Vec<Value>>().await.unwrap().len(), count);
         }
-        run(&admin, 2, "rm ci/site --user alice");
         run(&admin, 0, "rm ci/site --force");
         assert_eq!(audited(), json!(["oncall", "ci", "site", 3]));
         assert_eq!([run(&ci, 0, "ls --json").trim(), run(&admin, 0, "ls --json").trim()], ["[]", "[]"]);

@@ -21,7 +21,7 @@ pub(crate) struct Team {
     url: String,
     /// By the name under which a test uses them.
     tokens: BTreeMap<String, String>,
-    _machines: Vec<Node>,
+    pub(crate) machines: Vec<Node>,
 }
 
 impl Team {
@@ -53,7 +53,7 @@ impl Team {
         let data = format!("--data-dir {}", fleet.server.dir().display());
         workspace.run(&format!("user add admin --role admin {data}"));
         let token = workspace.run(&format!("token create admin {data}")).trim().to_owned();
-        Self { workspace, url: fleet.url.clone(), tokens: [("admin".to_owned(), token)].into(), _machines: machines }
+        Self { workspace, url: fleet.url.clone(), tokens: [("admin".to_owned(), token)].into(), machines }
     }
 
     /// Adds a user with a token and these grants, through the API.

@@ -5,6 +5,7 @@ use grapevine_testbed::fleet::{Fleet, form};
 use grapevine_testbed::wait::TIMEOUT;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::Message;
@@ -55,8 +56,8 @@ const CALLERS: [(&str, &[Action]); 13] = [
 /// Returns `None` for a route that is about no single artifact.
 fn action_of(method: &str, route: &str) -> Option<Action> {
     Some(match (method, route) {
-        ("GET", "/files/{id}" | "/files/{id}/diff" | "/files/{id}/entries" | "/files/{id}/receipts")
-        | ("GET", "/names/{name}" | "/peers/{id}/files/{file_id}") => Download,
+        ("GET", "/files/{id}" | "/files/{id}/diff" | "/files/{id}/entries" | "/files/{id}/receipts") => Download,
+        ("GET", "/names/{name}" | "/peers/{id}/files/{file_id}") => Download,
         ("GET", "/files/{id}/meta") => Read,
         ("GET", "/chunks/{name}" | "/checksums/{name}") => Publish,
         ("GET", "/shares/{id}") => Configure,
@@ -302,11 +303,13 @@ mod slow {
 
         let stages = || team.request(&client, "stranger", Method::GET, &format!("/files/{file}/stages?wait=5m"));
         let etag = stages().send().await.unwrap().headers()["etag"].clone();
-        let wait = tokio::spawn(stages().header("if-none-match", etag).send());
+        let mut waiting = JoinSet::new();
+        waiting.spawn(stages().header("if-none-match", etag).send());
 
         team.run("admin", "user revoke stranger operate ci/prod/*");
         assert!(!read_until("\"snapshot\"").await.1.contains(&file));
-        assert_eq!(timeout(TIMEOUT, wait).await.unwrap().unwrap().unwrap().status(), StatusCode::NOT_FOUND);
+        let response = timeout(TIMEOUT, waiting.join_all()).await.unwrap().remove(0).unwrap();
+        assert_eq!(response.status(), StatusCode::NOT_FOUND);
 
         team.push("ci", 0, "three", "prod/shop --despite-lock");
         team.push("stranger", 0, "own", "marker");

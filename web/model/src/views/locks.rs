@@ -4,8 +4,8 @@ use grapevine_control::wire::lock::Lock;
 use leptos::prelude::*;
 use shared::format::{age, printable};
 
+use super::Age;
 use super::list;
-use super::releases::Age;
 
 /// With `has_names`, each lock names its artifact.
 pub fn notices<'a>(locks: impl IntoIterator<Item = &'a Lock>, has_names: bool, age_s: Age) -> AnyView {

@@ -4,8 +4,8 @@ use grapevine_control::wire::operation::Operation;
 use leptos::prelude::*;
 use shared::format::{age, printable};
 
+use super::Age;
 use super::facts::phrase;
-use super::releases::Age;
 use super::table::labelled_cell;
 use crate::model::headline::capitalised;
 use crate::releases::Line;

@@ -10,7 +10,7 @@ use shared::format::{age, printable};
 
 use super::facts::{health_bar, lead, marked_word, phrase};
 use super::table::headers;
-use super::{list, locks};
+use super::{Age, list, locks};
 use crate::format::quoted;
 use crate::releases::stages::{self, Remaining, StageBox};
 use crate::releases::{self, Line, Tone, live_version, named, qualified};
@@ -22,9 +22,6 @@ const MAX_CELLS: usize = 64;
 const MAX_LABELLED: usize = 16;
 /// Groups of errors that a page shows.
 const MAX_GROUPS: usize = 10;
-
-/// Returns the seconds since an RFC 3339 time.
-pub(super) type Age = fn(&str) -> u64;
 
 /// `rows` come from [`row`] and [`service_row`].
 pub fn table(rows: AnyView) -> AnyView {

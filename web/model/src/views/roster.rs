@@ -8,14 +8,11 @@ use shared::format::{age, counted, printable};
 use shared::ids::PeerId;
 use shared::wire::fleet::MachineState;
 
-use super::list;
 use super::table::{headers, labelled_cell};
+use super::{Age, list};
 use crate::fleet::{RECONNECTING, condition_name, is_in_state, is_in_zone, is_reconnecting};
 use crate::releases::running;
 use crate::{format, route};
-
-/// Returns the seconds since an RFC 3339 time.
-pub type Age = fn(&str) -> u64;
 
 /// Renders a link for each state, with its number of machines in `zone`.
 pub fn state_filter(all: &[MachineOut], current: Option<MachineState>, zone: &str) -> AnyView {

@@ -4,8 +4,9 @@ use grapevine_control::wire::release_status::page_of;
 use leptos::prelude::*;
 use shared::format::printable;
 
+use super::Age;
 use super::list;
-use super::releases::{Age, change};
+use super::releases::change;
 use crate::releases::services::Change;
 
 pub fn change_row(

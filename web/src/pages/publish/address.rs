@@ -9,7 +9,6 @@ use shared::ids::UserId;
 use shared::wire::accounts::Right;
 use shared::wire::rest::FileOut;
 
-use super::destination::refusal;
 use crate::session::Session;
 use crate::{rest, user};
 
@@ -23,7 +22,7 @@ pub(super) struct Address {
 impl Address {
     pub(super) async fn resolve(session: Session, entered: &str) -> Result<Self, RestError> {
         if entered.is_empty() || entered.ends_with('/') {
-            return Err(refusal("enter the owner and the name, such as ci/web/site"));
+            return Err(RestError::refusal("enter the owner and the name, such as ci/web/site"));
         }
         let user = session.user.get_untracked();
         let own = Self::look_up(user.clone(), entered).await?;
@@ -42,14 +41,14 @@ impl Address {
                 } else {
                     format!("use grapevine push with --user {owner}")
                 };
-                Err(refusal(&format!(
+                Err(RestError::refusal(&format!(
                     "{entered} can mean two artifacts; for that of {owner}, {remedy}, and for your own, enter {user}/{entered}"
                 )))
             }
             (true, false) => Ok(named),
             // The dialog begins a new name with the user's own.
             (false, false) if is_self && name.starts_with(&format!("{owner}/")) => {
-                Err(refusal(&format!("the owner appears twice; enter {name}")))
+                Err(RestError::refusal(&format!("the owner appears twice; enter {name}")))
             }
             (false, false) if is_self => Ok(named),
             (false, _) => own.unless_namesake().await,
@@ -74,7 +73,7 @@ impl Address {
         let Self { owner, name, .. } = &self;
         let deployed = rest::releases::list(None).await?;
         match deployed.iter().find(|it| it.filename == *name && it.right >= Right::Operate) {
-            Some(other) => Err(refusal(&format!(
+            Some(other) => Err(RestError::refusal(&format!(
                 "{name} would be a new name; enter {} instead, or {owner}/{name} to create it",
                 other.name()
             ))),

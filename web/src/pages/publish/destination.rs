@@ -4,7 +4,6 @@ use dashboard::api::RestError;
 use grapevine_control::publish_rules::{has_stray_spaces, kind_change};
 use grapevine_control::wire::machine::MachineOut;
 use grapevine_control::wire::release_status::ReleaseOut;
-use shared::format::printable;
 use shared::ids::UserId;
 use shared::wire::rest::FileOut;
 
@@ -44,22 +43,18 @@ impl Destination {
     }
 }
 
-pub(super) fn refusal(reason: &str) -> RestError {
-    RestError::File(printable(&format!("{reason}.")))
-}
-
 fn check_kind(name: &str, latest: Option<&FileOut>, source: &Source) -> Result<(), RestError> {
     let is_directory = match source {
         Source::File(file) if file.size() == 0.0 => {
-            return Err(refusal("the file is empty. Only grapevine push --allow-empty publishes that"));
+            return Err(RestError::refusal("the file is empty. Only grapevine push --allow-empty publishes that"));
         }
         Source::File(_) => false,
         Source::Folder(_) => true,
         Source::Version(file) => is_directory(file),
     };
     match latest.map(|latest| kind_change(latest, is_directory)) {
-        Some(Some((old, new))) => Err(refusal(&format!("this name is a {old}, not a {new}"))),
-        None if has_stray_spaces(name) => Err(refusal("the name has stray spaces; remove them")),
+        Some(Some((old, new))) => Err(RestError::refusal(&format!("this name is a {old}, not a {new}"))),
+        None if has_stray_spaces(name) => Err(RestError::refusal("the name has stray spaces; remove them")),
         Some(None) | None => Ok(()),
     }
 }

@@ -19,7 +19,7 @@ use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;
 use web_sys::File;
 
-use super::destination::{Destination, refusal};
+use super::destination::Destination;
 use crate::folder::{self, Progress};
 use crate::pages::uploads::Source;
 use crate::rest;
@@ -87,7 +87,10 @@ impl Review {
         if readers.is_none() && !is_public && !secrets.is_empty() {
             let may_have_readers = latest.is_none() && session.in_cluster.get_untracked() != Some(false);
             let choices = if may_have_readers { "Remove that, enter readers," } else { "Remove that," };
-            return Err(refusal(&format!("{}. {choices} or select \"{PUBLIC}\"", secrets::describe(name, &secrets))));
+            return Err(RestError::refusal(&format!(
+                "{}. {choices} or select \"{PUBLIC}\"",
+                secrets::describe(name, &secrets)
+            )));
         }
 
         let mut upload = None;
@@ -152,7 +155,9 @@ fn folder_warnings(remarks: &Remarks, latest: Option<&FileOut>) -> Result<Vec<St
     let Remarks { kept, new, omits_git, removed, broken, .. } = remarks;
     if !broken.is_empty() {
         let problem = format!("these symlinks would break: {}", named(broken));
-        return Err(refusal(&format!("{problem}. The browser may have left out their targets; use grapevine push")));
+        return Err(RestError::refusal(&format!(
+            "{problem}. The browser may have left out their targets; use grapevine push"
+        )));
     }
     let outcome = latest.map_or_else(
         || "no file is executable and symlinks are lost. To keep them".to_owned(),

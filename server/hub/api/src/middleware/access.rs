@@ -95,9 +95,10 @@ pub(crate) async fn check(
     let token = parts.extensions.get::<TokenScope>().cloned().unwrap_or_default();
     let mut rights = Rights::new(&state, identity.clone(), token)?;
 
-    // After a restore, only the machines know which artifacts are fleet configurations.
+    // After a restore, the machines may know of fleet configurations that the backup lacks.
     if !rights.grants().is_empty() && !parts.method.is_safe() {
         state.wait_for_machines().await;
+        rights.renew(&state.accounts)?;
     }
 
     // An admin already has the identity of the user that the request names.
@@ -137,6 +138,10 @@ async fn find_owner(
         (Some(Rule::File(key, need)), _) if !rights.grants().is_empty() => {
             admit_file(state, rights, &identity.user, parameter(key)?, need).await
         }
+        // A viewer who names the owner knows that the file exists, and so gets the reason for a refusal.
+        (Some(Rule::File(key, need)), Some(_)) if rights.sees_everything() => {
+            admit_file(state, rights, &identity.user, parameter(key)?, need).await.map(|_owner| None)
+        }
         _ => Ok(None),
     }
 }
@@ -150,7 +155,7 @@ async fn admit_name(state: &AppState, rights: &Rights, name: &QualifiedName, nee
     }
 }
 
-/// Leaves the files that no grant covers to the handler, which knows the caller's own and shared ones.
+/// Leaves the files that no grant or role covers to the handler, which knows the caller's own and shared ones.
 async fn admit_file(
     state: &AppState,
     rights: &mut Rights,

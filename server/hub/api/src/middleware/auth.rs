@@ -276,7 +276,8 @@ impl Authenticator {
             // The proxy may use that header for its own purposes.
             let accounts = self.accounts.now()?.unwrap_or_default();
             let named = requested_user(parts).ok().flatten();
-            let acts_for = named.filter(|user| *user != identity.user && accounts.users.contains_key(user));
+            let is_known = |user: &UserId| accounts.users.contains_key(user) || accounts.removed.contains(user);
+            let acts_for = named.filter(|user| *user != identity.user && is_known(user));
             return Ok(Some(Actor { identity, acts_for }));
         }
         if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use grapevine_base::hint::Hint;
-use grapevine_base::names::QualifiedName;
+use grapevine_base::names::{QualifiedName, name_key};
 use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::service_status::ServiceGroup;
 use grapevine_fleet::Fleet;
@@ -20,6 +20,7 @@ use grapevine_storage::store::status::FileScope;
 use shared::format::printable;
 use shared::ids::{FileId, UserId};
 use shared::wire::accounts::{Grant, Right, UserRole};
+use shared::wire::status::NameKey;
 
 use crate::AppState;
 use crate::error::ApiError;
@@ -32,9 +33,10 @@ pub(crate) struct Rights {
     pub(crate) identity: Option<SignedIn>,
     pub(crate) token: TokenScope,
     grants: Arc<Grants>,
-    /// Knows which artifacts are fleet configurations.
+    /// The fleet configurations, which no wildcard reaches. A copy, because some checks run while the roster is locked.
+    configurations: Arc<BTreeSet<NameKey>>,
     fleet: Option<Fleet>,
-    /// The owner and the name of the artifact that the request is about, if only a grant has admitted it.
+    /// The owner and the name of the artifact that the request is about, if that is another user's.
     admitted: Option<(UserId, String)>,
 }
 
@@ -57,6 +59,11 @@ impl Rights {
         let stored = grants::in_effect(&accounts, user);
         if stored != self.grants.stored() {
             self.grants = Arc::new(Grants::new(stored));
+        }
+        if let Some(fleet) = &self.fleet
+            && !stored.is_empty()
+        {
+            self.configurations = fleet.configurations();
         }
         Ok(())
     }
@@ -99,13 +106,20 @@ impl Rights {
             UserRole::Monitor => None,
             UserRole::User | UserRole::Viewer if caller.user == *owner => Some(Right::Own),
             UserRole::Viewer => Some(Right::See),
-            UserRole::User => self.grants.right_on(owner, name, || self.is_configuration(owner, name)),
+            UserRole::User => {
+                self.grants.right_on(owner, name, || self.configurations.contains(&name_key(owner, name)))
+            }
         }
     }
 
-    fn is_configuration(&self, owner: &UserId, name: &str) -> bool {
-        let Ok(name) = name.parse() else { return false };
-        self.fleet.as_ref().is_none_or(|fleet| fleet.has_followers(&QualifiedName { owner: owner.clone(), name }))
+    /// Returns the caller, if it is neither `owner` nor an admin, and so can act only through a grant.
+    pub(crate) fn grantee(&self, owner: &UserId) -> Option<UserId> {
+        self.identity.as_ref().filter(|caller| caller.user != *owner && !self.is_admin()).map(|it| it.user.clone())
+    }
+
+    /// Returns whether `other` could see other artifacts, although it is the same caller.
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        self.grants() != other.grants() || self.configurations.len() != other.configurations.len()
     }
 
     pub(crate) fn may(&self, right: Right, name: &QualifiedName) -> bool {

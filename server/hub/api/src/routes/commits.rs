@@ -10,13 +10,13 @@ use grapevine_storage::store::error::StoreError;
 
 use shared::wire::accounts::Right;
 
-use crate::AppState;
 use crate::error::ApiError;
 use crate::extract::path::Path;
 use crate::middleware::audit::Subject;
 use crate::middleware::auth::Caller;
 use crate::middleware::rights::Rights;
 use crate::routes::files::respond;
+use crate::{AppState, publishing};
 
 /// Get the outcome of a request by its idempotency key
 ///
@@ -42,11 +42,12 @@ pub(crate) async fn outcome(
         return Err(ApiError::NotFound);
     }
     // A request releases its key after its commit, so in this order a commit cannot slip between the two reads.
-    if state.keys.is_taken(&user, &key) {
+    let grantee = rights.grantee(&user);
+    if state.keys.is_taken(grantee.as_ref().unwrap_or(&user), &key) {
         return Err(ApiError::KeyAtWork);
     }
-    let is_own = !rights.token.is_limited() && rights.identity.as_ref().is_none_or(|caller| caller.user == user);
-    let outcome = match state.store.outcome(user, key).await {
+    let is_own = !rights.token.is_limited() && grantee.is_none();
+    let outcome = match state.store.outcome(user, publishing::stored_key(grantee.as_ref(), &key)).await {
         // As on the other routes, no scope or grant covers a deleted file.
         Err(StoreError::KeySpent) if !is_own => return Err(ApiError::NotFound),
         outcome => outcome?,

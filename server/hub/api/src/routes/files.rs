@@ -201,7 +201,9 @@ pub(crate) async fn replace(
     let precondition = preconditions::optional(&headers);
     let allows =
         Allowances { withdrawn: again, kind_change: allow_kind_change, empty: allow_empty, locked: despite_lock };
-    let request = Request { precondition, staging, note, allows, ..Request::new(user, Target::File(file.id.clone())) };
+    let grantee = rights.grantee(&user);
+    let request =
+        Request { grantee, precondition, staging, note, allows, ..Request::new(user, Target::File(file.id.clone())) };
     publishing::run(state, request, headers, async move |state, request, headers| {
         // Reject the request before reading the body if possible.
         if let Err(refusal) = preconditions::for_write(&headers, &file)

@@ -236,6 +236,7 @@ fn parse_request(
     check_confidentiality(state, &readers)?;
     Ok(Request {
         user: name.owner.clone(),
+        grantee: rights.grantee(&name.owner),
         target: Target::Name { name: name.name.clone(), may_create: !headers.contains_key(header::IF_MATCH) },
         precondition: preconditions::optional(headers),
         supersedes: query.supersedes.as_deref().map(str::parse).transpose()?,

@@ -55,7 +55,7 @@ pub(crate) fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
 /// Returns each operation, and whether it is a write.
 fn operations(path: &mut PathItem) -> impl Iterator<Item = (bool, &mut Operation)> {
     let reads = [&mut path.get, &mut path.head].into_iter().flatten();
-    let writes = [&mut path.put, &mut path.post, &mut path.delete].into_iter().flatten();
+    let writes = [&mut path.put, &mut path.post, &mut path.patch, &mut path.delete].into_iter().flatten();
     reads.map(|read| (false, read)).chain(writes.map(|write| (true, write)))
 }
 
@@ -73,7 +73,7 @@ fn add_common_responses(path: &str, is_write: bool, operation: &mut Operation) {
         (is_tagged, "304", "Not modified (If-None-Match)"),
         (true, "400", "The path or a header is malformed"),
         (!is_public, "401", "Authentication required"),
-        (true, "403", "Your role does not permit this, or the Host or Origin header is not allowed"),
+        (true, "403", "Your role or your grants do not permit this, or the Host or Origin header is not allowed"),
         (names_file, "404", "The file does not exist, or you do not have access"),
         (has_body, "408", "Timed out reading the request body"),
         (is_tagged, "412", "If-Match does not match the ETag"),

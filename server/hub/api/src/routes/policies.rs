@@ -269,11 +269,13 @@ pub(crate) async fn control(
         return Err(ApiError::Invalid("`now` applies only to an abort".to_owned()));
     }
     let file = owned_file(&state, &id, &user).await?;
-    if now || matches!(action, Action::Resume) {
+    // The owner of one member may always stop a set.
+    if now || matches!(action, Action::Resume) || rights.grantee(&user).is_some() {
         sets::require_rights(&state, &rights, file.id.clone()).await?;
     }
     let not_open = || {
-        let reason = format!("{} has no open staged rollout; its history shows how the last one ended", file.name);
+        let reason =
+            format!("{} has no open staged rollout; its history shows how the last one ended", file.full_name());
         ApiError::Rejected(StatusCode::CONFLICT, reason)
     };
     let is_meant =

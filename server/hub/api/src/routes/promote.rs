@@ -73,13 +73,13 @@ pub(crate) async fn promote(
     let id = file_id(&id)?;
     let PromoteIn { target, version, message, again, allow_empty, despite_lock, dry_run } = body?.0;
     let name = QualifiedName { owner: owner.clone(), name: target.parse()? };
-    rights.token.require(name.name.as_str())?;
     rights.require(Right::Publish, &name.owner, name.name.as_str())?;
     rights.token.forbid("override a lock", despite_lock)?;
 
     let version = version.map(Version::try_from).transpose()?;
     let target = Target::Name { name: name.name.clone(), may_create: !headers.contains_key(header::IF_MATCH) };
     let request = Request {
+        grantee: rights.grantee(&owner),
         precondition: preconditions::optional(&headers),
         if_changed_at,
         note: publisher.note(message.as_deref())?,
@@ -131,7 +131,8 @@ pub(crate) async fn retry(
     let file = owned_file(&state, &id, &user).await?;
     let Release { latest, policy, rollout, note, .. } = state.store.release(FileScope::All, file.id.clone()).await?;
     let candidate = state.store.candidate(file.id.clone()).await?;
-    let refuse = |problem| ApiError::Rejected(StatusCode::CONFLICT, format!("cannot retry {}: {problem}", file.name));
+    let refuse =
+        |problem| ApiError::Rejected(StatusCode::CONFLICT, format!("cannot retry {}: {problem}", file.full_name()));
     let (rollout, candidate) = match rollout.zip(candidate) {
         Some((rollout, candidate)) if !rollout.is_open() && rollout.candidate.update.content == candidate.content => {
             (rollout, candidate)

@@ -17,6 +17,7 @@ use grapevine_storage::store::operations::Topic;
 use grapevine_storage::store::releases::Release;
 use serde::Deserialize;
 use shared::ids::Version;
+use shared::wire::accounts::Right;
 use shared::wire::condition::Condition;
 use shared::wire::names::RollbackIn;
 use utoipa::IntoParams;
@@ -110,6 +111,15 @@ pub(crate) async fn plan(
     };
     let mut plan = rollback::plan(facts, goal);
 
+    // A client prints the command for each skipped version, and a grantee's would be refused.
+    if rights.grantee(&latest.owner).is_some() && rights.may_on_file(Right::Operate, latest) {
+        for skipped in std::mem::take(&mut plan.skipped) {
+            if !state.store.is_exposed(latest.clone(), Version(skipped.version)).await? {
+                plan.skipped.push(skipped);
+            }
+        }
+    }
+
     plan.message = state.store.message_of(id, Version(plan.to)).await?;
     plan.with = others(&state, &release, &plan).await?;
     plan.with.retain(|other| rights.may_see_named(&other.name));
@@ -189,14 +199,16 @@ pub(crate) async fn rollback(
     let version = Version::try_from(body?.0.version)?;
     let note = Note { origin: Some(Origin::Rollback { version: version.0 }), ..publisher.note(None)? };
     let precondition = preconditions::optional(&headers);
+    let grantee = rights.grantee(&user);
     let request =
-        Request { precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
+        Request { grantee, precondition, if_changed_at, staging, note, ..Request::new(user, Target::File(id.clone())) };
     publishing::run(state, request, headers, async move |state, mut request, _headers| {
         state.wait_for_machines().await;
-        if !rights.grants().is_empty() {
-            let latest = state.store.file(id.clone(), request.user.clone(), None).await?;
-            versions::refuse_exposed(&state, &rights, &latest, version).await?;
+        // A rollback also ends the rollout of a set.
+        if request.grantee.is_some() {
+            sets::require_rights(&state, &rights, id.clone()).await?;
         }
+
         request.note.message = state.store.message_of(id.clone(), version).await?;
         if !alone && let Some(response) = sets::roll_back(&state, &rights, &request, id, version).await? {
             return Ok(response);

@@ -29,7 +29,7 @@ use crate::fleet_preview::DryRun;
 use crate::middleware::auth::{Caller, Publisher};
 use crate::middleware::rights::Rights;
 use crate::routes::files::respond;
-use crate::routes::{diffs, sources, versions};
+use crate::routes::{diffs, sources};
 use crate::{AppState, file_id, publishing};
 
 /// Publish several names together
@@ -63,18 +63,24 @@ pub(crate) async fn publish(
         return Err(ApiError::Invalid(format!("a set has 2 to {MAX_MEMBERS} different names")));
     }
 
+    names.iter().try_for_each(|name| require_right(Right::Publish, name, &rights))?;
+
     let staging = if now { Staging::Bypass } else { Staging::Obey };
     // The upload of a member has refused empty content, unless that was allowed.
     let allows = Allowances { withdrawn: again, kind_change: allow_kind_change, empty: true, locked: despite_lock };
-    let common =
-        Request { staging, allows, note: publisher.note(message.as_deref())?, ..Request::new(user, Target::NewFile) };
+    let grantee = rights.grantee(&user);
+    let common = Request {
+        grantee,
+        staging,
+        allows,
+        note: publisher.note(message.as_deref())?,
+        ..Request::new(user, Target::NewFile)
+    };
     publishing::run(state, common, headers, async move |state, common, _headers| {
-        names.iter().try_for_each(|name| require_right(Right::Publish, name, &rights))?;
-
         let mut parts = Vec::new();
         for (name, member) in names.iter().zip(members) {
             let expected = member.if_version.map(Version::try_from).transpose()?;
-            let mut request = request_for(name, expected, &common);
+            let mut request = request_for(name, expected, &common, &rights);
             let hash = match (member.content_hash, member.source) {
                 (Some(hash), None) => hash.parse()?,
                 (None, Some(source)) => {
@@ -123,10 +129,11 @@ pub(super) async fn existing(state: &AppState, name: &QualifiedName) -> Result<F
     }
 }
 
-fn request_for(name: &QualifiedName, expected: Option<Version>, common: &Request) -> Request {
+fn request_for(name: &QualifiedName, expected: Option<Version>, common: &Request, rights: &Rights) -> Request {
     let these = expected.map_or(Versions::Any, |version| Versions::OneOf(vec![version]));
     Request {
         precondition: Precondition { these, ..Precondition::ANY },
+        grantee: rights.grantee(&name.owner),
         staging: common.staging,
         note: common.note.clone(),
         key: common.key.clone(),
@@ -177,7 +184,7 @@ pub(super) async fn retry(
         let if_changed_at = own.if_changed_at.clone().or(Some(began_at));
 
         require_right(Right::Publish, &name, rights)?;
-        let request = Request { if_changed_at, ..request_for(&name, None, &own) };
+        let request = Request { if_changed_at, ..request_for(&name, None, &own, rights) };
         parts.push((request, Content::Kept(candidate.content.ok_or_else(publishing::changed)?)));
         names.push(name);
     }
@@ -213,13 +220,10 @@ pub(super) async fn roll_back(
     let mut parts = vec![(own.clone(), Content::Version(target))];
     for Returning { name, from, to } in &others {
         require_right(Right::Operate, name, rights)?;
-        let request = request_for(name, *from, own);
+        let request = request_for(name, *from, own, rights);
         let version =
-            to.ok_or_else(|| refuse(format!("{} was published with {name}, which has changed since", latest.name)))?;
-        let member = existing(state, name).await?;
-        versions::refuse_exposed(state, rights, &member, version).await?;
-
-        let message = state.store.message_of(member.id, version).await?;
+            to.ok_or_else(|| refuse(format!("{own_name} was published with {name}, which has changed since")))?;
+        let message = state.store.message_of(existing(state, name).await?.id, version).await?;
         let note = Note { message, origin: Some(Origin::Rollback { version: version.0 }), ..own.note.clone() };
         parts.push((Request { note, ..request }, Content::Version(version)));
     }

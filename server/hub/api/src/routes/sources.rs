@@ -6,7 +6,7 @@ use grapevine_storage::store::NewContent;
 use grapevine_storage::store::commit::Request;
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;
-use grapevine_storage::store::readers::Readers;
+use grapevine_storage::store::readers::{Readers, ReadersError};
 use grapevine_storage::store::status::FileScope;
 use shared::ids::{FileId, UserId, Version};
 use shared::wire::accounts::Right;
@@ -14,7 +14,7 @@ use shared::wire::directory::MEDIA_TYPE;
 
 use crate::error::ApiError;
 use crate::middleware::rights::Rights;
-use crate::routes::versions::{check_default_source, refuse_exposed};
+use crate::routes::versions::check_default_source;
 use crate::{AppState, memory};
 
 /// Returns the version that a promotion asks for. Without accounts, `user` must own the file or have a share.
@@ -39,7 +39,10 @@ pub(super) async fn find_source(
         return Ok(latest);
     };
     let (source, _) = state.store.file_in(scope, id, Some(version)).await?;
-    refuse_exposed(state, rights, &latest, version).await?;
+    let is_granted = rights.grantee(&latest.owner).is_some() && rights.may_on_file(Right::Publish, &latest);
+    if is_granted && state.store.is_exposed(latest.clone(), version).await? {
+        return Err(ApiError::NoRight(ReadersError::Exposed(latest.full_name()).to_string()));
+    }
     Ok(source)
 }
 
@@ -63,7 +66,7 @@ pub(super) async fn take_over(
     if request.note.message.is_none() {
         request.note.message = state.store.message_of(source.id.clone(), source.version).await?;
     }
-    let origin = Origin::Promotion { name: format!("{}/{}", source.owner, source.name), version: source.version.0 };
+    let origin = Origin::Promotion { name: source.full_name(), version: source.version.0 };
     request.note.origin = Some(origin);
     request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
     copy(state, source, name.name.to_string()).await

@@ -6,14 +6,10 @@ use grapevine_control::rollout::last_good::{Circumstances, judge};
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_storage::store::metadata::FileRecord;
 use grapevine_storage::store::notes::VersionNotes;
-use grapevine_storage::store::status::FileScope;
-use shared::format::printable;
 use shared::ids::Version;
-use shared::wire::accounts::Right;
 
 use crate::AppState;
 use crate::error::ApiError;
-use crate::middleware::rights::Rights;
 use crate::routes::files::{describe, describe_latest};
 
 /// Number of newest versions that are judged together, whichever page is asked for.
@@ -69,7 +65,8 @@ pub(super) async fn judged(
 
 /// Refuses to promote the `latest` version by default if the operator has probably meant another.
 pub(crate) async fn check_default_source(state: &AppState, latest: &FileRecord) -> Result<(), ApiError> {
-    let FileRecord { name, version, .. } = latest;
+    let name = latest.full_name();
+    let version = &latest.version;
     let rollout = state.store.staged_rollout(latest.id.clone()).await?;
     let rollout = rollout.filter(|rollout| rollout.candidate.base == *version && rollout.keeps_candidate());
     let judged = page(state, latest, std::slice::from_ref(latest)).await?.pop();
@@ -81,35 +78,4 @@ pub(crate) async fn check_default_source(state: &AppState, latest: &FileRecord) 
         (None, None) => return Ok(()),
     };
     Err(ApiError::Conflict(format!("{problem}; to promote it anyway, pass --version {version}")))
-}
-
-/// Keeps content from before a narrowing of the readers with the owner, unless it is that of the `latest` version.
-///
-/// The former readers have seen it, so the owner has probably replaced a secret for good.
-pub(crate) async fn refuse_exposed(
-    state: &AppState,
-    rights: &Rights,
-    latest: &FileRecord,
-    version: Version,
-) -> Result<(), ApiError> {
-    let is_granted = rights.may_on_file(Right::Operate, latest) && !rights.may_on_file(Right::Own, latest);
-    if !is_granted || state.store.readers(latest.id.clone()).await?.is_none() {
-        return Ok(());
-    }
-
-    let notes = state.store.notes(latest.id.clone(), Version::FIRST..=latest.version).await?;
-    let Some(until) = notes.into_values().filter_map(|it| it.note.exposed_until).max() else { return Ok(()) };
-    let (wanted, _) = state.store.file_in(FileScope::All, latest.id.clone(), Some(version)).await?;
-    let (_, exposed) =
-        state.store.history(latest.id.clone(), latest.owner.clone(), Version(until).next(), JUDGED).await?;
-    let is_exposed =
-        version.0 <= until || exposed.iter().any(|it| it.content.is_some() && it.content == wanted.content);
-    if !is_exposed || wanted.content == latest.content {
-        return Ok(());
-    }
-
-    Err(ApiError::NoRight(printable(&format!(
-        "{}/{} v{version} has content from before its readers were narrowed, which only its owner or an admin may publish",
-        latest.owner, latest.name
-    ))))
 }

@@ -96,6 +96,7 @@ impl Roster {
         }
 
         if !is_outdated {
+            reports.deployments.iter().for_each(|record| self.configurations.note(record));
             machine.restore_records(reports.deployments);
             machine.live.clear();
             for LiveRelease { file, version } in reports.live {

@@ -4,14 +4,24 @@ use grapevine_control::output::health_without_output;
 use grapevine_control::wire::deploy_report::{Activity, Content, DeploymentReport, Health};
 use shared::ids::{FileId, PeerId};
 use shared::wire::release_event::ReleaseEvent;
+use shared::wire::status::NameKey;
 
 use crate::roster::Roster;
 
 impl Roster {
+    /// Adds the machines that a stored roster has brought back to the `stored` fleet configurations.
+    pub(crate) fn load_configurations(&mut self, stored: Vec<NameKey>) {
+        self.configurations.load(stored);
+        for record in self.machines.values().flat_map(|machine| machine.records.values()) {
+            self.configurations.note(record);
+        }
+    }
+
     pub(super) fn set_record(&mut self, peer: PeerId, record: DeploymentReport) {
         let Some(machine) = self.machines.get_mut(&peer).filter(|it| it.info.deployments.contains(&record.name)) else {
             return;
         };
+        self.configurations.note(&record);
         if !machine.set_record(&record) {
             return;
         }

@@ -38,6 +38,8 @@ use crate::store::{NewContent, Store, StoreInner, candidate_blob, notes, parked,
 pub struct Request {
     /// The owner of the target.
     pub user: UserId,
+    /// The user who asks, if only a grant allows that.
+    pub grantee: Option<UserId>,
     pub target: Target,
     pub precondition: Precondition,
     /// The content of an open rollout that a conditional request by name may replace. For [`Target::File`], the
@@ -189,6 +191,7 @@ impl Request {
     pub fn new(user: UserId, target: Target) -> Self {
         Self {
             user,
+            grantee: None,
             target,
             precondition: Precondition::ANY,
             supersedes: None,

@@ -36,6 +36,11 @@ pub struct FileRecord {
 }
 
 impl FileRecord {
+    /// Returns `OWNER/NAME`, which every reader of a message can type.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.owner, self.name)
+    }
+
     /// Builds a record from a gossiped update. Returns `None` if the update has no owner.
     pub fn told(update: &FileUpdate, created_ms: u64) -> Option<Self> {
         Some(Self {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::nfc;
+use grapevine_control::wire::releases::Note;
 use grapevine_control::wire::trial::CANDIDATE_PREFIX;
 use grapevine_sqlite::DbError;
 use shared::ids::{ContentHash, FileId, Version};
@@ -57,6 +58,8 @@ pub enum ReadersError {
          content with the new --readers, or add --now"
     )]
     Staged,
+    #[error("{0} had this content before its readers were narrowed, so only its owner or an admin may publish it")]
+    Exposed(String),
     #[error("a file cannot be renamed to or from a confidential name; keep its name, or use `grapevine promote`")]
     Renamed,
 }
@@ -89,6 +92,15 @@ impl PeerSeals {
 }
 
 impl Store {
+    /// Returns whether a version's content is from before a narrowing of the readers, and has since been replaced.
+    pub async fn is_exposed(&self, latest: FileRecord, version: Version) -> Result<bool, StoreError> {
+        let read = move |sql: &dyn Sql| {
+            let content = metadata::version(sql, &latest.id, version)?.and_then(|it| it.content);
+            content.map_or(Ok(false), |content| is_exposed(sql, &latest, content))
+        };
+        Ok(self.db.read(read).await?)
+    }
+
     /// Records a control record or sealed deletion of the origin peer. Must precede [`Store::heard`].
     pub fn heard_seal(&self, update: &FileUpdate, seal: &Seal, opening: Option<Opening>) {
         let mut seals = self.inner.peer_seals.lock();
@@ -237,6 +249,21 @@ pub(super) fn set(sql: &dyn Sql, file: &FileRecord, labels: &Labels) -> Result<(
         upsert,
         params![file.id.as_str(), file.owner.as_str(), nfc(&file.name), labels.to_string(), version, salt],
     )
+}
+
+/// Returns whether former readers have seen `content`, unless it is still that of the `latest` version. The owner has
+/// probably replaced such a secret for good.
+pub(super) fn is_exposed(sql: &dyn Sql, latest: &FileRecord, content: ContentHash) -> Result<bool, DbError> {
+    if latest.content == Some(content) || of_file(sql, &latest.id)?.is_none() {
+        return Ok(false);
+    }
+
+    let select = "SELECT min(version) FROM versions WHERE content = ?1 AND file || '' = ?2";
+    let first: Option<i64> = sql.scalar(select, params![content.to_string(), latest.id.as_str()])?;
+    let Some(first) = first else { return Ok(false) };
+    let select = "SELECT note FROM version_notes WHERE file = ?1 AND version >= ?2";
+    let notes: Vec<Note> = sql.all(select, params![latest.id.as_str(), first], |row| row.json(0))?;
+    Ok(notes.iter().any(|note| note.exposed_until >= Some(first.cast_unsigned())))
 }
 
 /// If `labels` narrow the readers of `before`, returns the last version whose content the wider audience has seen.

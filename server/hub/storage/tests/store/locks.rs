@@ -5,6 +5,7 @@ use grapevine_control::wire::releases::{Note, Origin};
 use grapevine_storage::store::Store;
 use grapevine_storage::store::commit::{Allowances, CommitError, Content, Effect, Outcome, Request, Target};
 use grapevine_storage::store::precondition::Precondition;
+use grapevine_storage::store::status::FileScope;
 use shared::ids::Version;
 
 use crate::backend::Backend;
@@ -55,8 +56,12 @@ pub(crate) async fn lock_refuses_other_content_on_every_target(backend: &impl Ba
 pub(crate) async fn open_rollout_outlasts_a_lock(backend: &impl Backend) {
     let store = backend.open().await;
     set_policy(&store, &upload(&store, by_name("a"), "a", b"one").await.unwrap().file).await;
-    let Outcome { effect, .. } = upload(&store, by_name("a"), "a", b"two").await.unwrap();
+    let deployed = Request { is_deployed: true, ..by_name("a") };
+    let Outcome { file, effect, operation, .. } = upload(&store, deployed, "a", b"two").await.unwrap();
     lock(&store, "a", "bob").await;
+
+    let latest_change = store.release(FileScope::All, file.id).await.unwrap().operation.unwrap().operation;
+    assert!(latest_change.id == operation && latest_change.is_open(), "{latest_change:?}");
 
     assert_locked(upload(&store, by_name("a"), "a", b"three").await);
     assert_eq!(upload(&store, by_name("a"), "a", b"two").await.unwrap().effect, effect);

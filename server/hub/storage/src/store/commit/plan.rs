@@ -59,7 +59,7 @@ impl Source {
             _ if new.size_bytes == 0 && !request.allows.empty => CommitError::Empty,
             _ => return Ok(()),
         };
-        Err(refusal(new.name))
+        Err(refusal(new.full_name()))
     }
 }
 
@@ -122,6 +122,13 @@ impl StoreInner {
             return Err(CommitError::Locked(Box::new(lock)));
         }
 
+        if request.grantee.is_some()
+            && let (Step::Update(latest) | Step::Stage(latest, _), Some(hash)) = (&step, hash)
+            && readers::is_exposed(sql, latest, hash)?
+        {
+            return Err(ReadersError::Exposed(latest.full_name()).into());
+        }
+
         if let Some(new) = upload.filter(|_| request.is_name_deployed) {
             refuse_second_file(sql, request, &step, new)?;
         }
@@ -129,7 +136,7 @@ impl StoreInner {
             (Step::Update(latest) | Step::Stage(latest, _), Some(hash))
                 if !request.allows.withdrawn && !request.is_rollback() =>
             {
-                withdrawals::withdrawn_by(sql, latest, hash, request.is_deployed)?.map(|by| (latest.name.clone(), by))
+                withdrawals::withdrawn_by(sql, latest, hash, request.is_deployed)?.map(|by| (latest.full_name(), by))
             }
             _ => None,
         };

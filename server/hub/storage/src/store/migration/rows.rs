@@ -21,7 +21,7 @@ pub(super) const TABLES: [Table; 20] = [
         columns: "key, value",
         filter:
             "WHERE key IN ('inherited_until_ms', 'signed_under') OR key LIKE 'queue:%' OR key LIKE 'pending-policy:%'
-                 OR key LIKE 'order:%' OR key LIKE 'lock:%'",
+                 OR key LIKE 'order:%' OR key LIKE 'lock:%' OR key LIKE 'configuration:%'",
     },
     Table { name: "files", columns: "id, owner, version, deleted, created_ms", filter: "" },
     Table {
