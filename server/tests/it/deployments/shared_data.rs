@@ -4,15 +4,19 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use grapevine_testbed::wait::eventually;
+use shared::wire::fleet::MachineState;
 
 use crate::deployments::Site;
 use crate::support::disk::{DiskFiller, small_disk};
 
 impl Site {
-    fn reconfigure(&mut self, old: &str, new: &str) {
+    /// Returns when the machine reports again. Until then, the server would refuse a staged push.
+    async fn reconfigure(&mut self, old: &str, new: &str) {
         self.web.stop();
+        self.fleet.wait_for_machine("web", MachineState::Stopped).await;
         self.workspace.write("web.toml", self.workspace.read("web.toml").replace(old, new));
         self.web.restart();
+        self.fleet.wait_for_machine("web", MachineState::Online).await;
     }
 
     async fn await_problem(&self, text: &str) {
@@ -53,7 +57,7 @@ async fn misread_list_is_a_warning_and_a_condition() {
         site.workspace.write("other.toml", table);
         assert_eq!(site.workspace.run("config check other.toml").contains("warning"), path != "uploads", "{path}");
     }
-    site.reconfigure("'uploads, logs'", "'uploads', 'logs'");
+    site.reconfigure("'uploads, logs'", "'uploads', 'logs'").await;
     site.fleet.wait_for_machines(|machines| machines[0].conditions.is_empty()).await;
 }
 
@@ -67,7 +71,7 @@ async fn directory_that_a_release_adds_is_reported_until_it_exists() {
     site.push("b", 0);
     site.web.process().wait_for_log("storage/logs/README");
     site.await_problem("the published storage/avatars was left out").await;
-    site.reconfigure("", "");
+    site.reconfigure("", "").await;
     site.await_problem("the published storage/avatars was left out").await;
     fs::create_dir(site.workspace.path("srv/live/storage/avatars")).unwrap();
     site.push("c", 0);
@@ -84,9 +88,9 @@ mod slow {
         site.workspace.write("site/page", "");
         symlink(site.workspace.path("nfs"), site.workspace.path("site/uploads")).unwrap();
         site.push("a", 0);
-        site.reconfigure("[]", "['uploads/avatars']");
+        site.reconfigure("[]", "['uploads/avatars']").await;
         assert!(site.push("below the link", 1).contains("uploads is a symlink or a file; share it instead"));
-        site.reconfigure("/avatars", "");
+        site.reconfigure("/avatars", "").await;
         site.push("b", 0);
         assert_eq!(site.workspace.read("srv/live/uploads/photo"), "photo");
         fs::remove_file(site.workspace.path("site/uploads")).unwrap();
@@ -105,14 +109,14 @@ mod slow {
         site.workspace.write("srv/live/storage/uploads/photo", "photo");
         site.workspace.write("srv/live/storage/logs/app", "old");
 
-        site.reconfigure("'storage'", "'storage/uploads'");
+        site.reconfigure("'storage'", "'storage/uploads'").await;
         site.push("narrow", 0);
         site.web.process().wait_for_log("no longer shares all of storage");
         assert_eq!(read(&site, "uploads/photo"), "photo");
         site.workspace.write("srv/live/storage/logs/app", "new");
         site.workspace.write("srv/live/storage/cache/entry", "entry");
 
-        site.reconfigure("'storage/uploads'", "'storage'");
+        site.reconfigure("'storage/uploads'", "'storage'").await;
         site.workspace.write("reject-bad", "");
         for (page, status) in [("bad", 1), ("wide again", 0)] {
             site.push(page, status);
