@@ -194,6 +194,14 @@ mod tests {
             ("which git sha is running", "guides/who-deployed"),
             ("node", "guides/node"),
             ("rotate the CA key", "operate/security"),
+            ("forgot my password", "guides/team"),
+            ("sign in with Google", "guides/team"),
+            ("cancel a running deploy", "guides/release"),
+            ("where do I put API keys", "guides/secrets"),
+            ("skip one server during deploy", "guides/machines"),
+            ("add a user", "guides/team"),
+            ("permission denied", "guides/team"),
+            ("block deployments over the holidays", "guides/lock"),
         ] {
             let found: Vec<_> = search(question).iter().take(3).map(|it| (it.address, &it.section.anchor)).collect();
             if found.first().is_none_or(|first| first.0 != address) {

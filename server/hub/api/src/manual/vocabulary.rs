@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 /// Words that make a question of a topic.
 const FILLERS: &str = "a an and are can do does for from how i in is it me mean my of on our should the to we what when \
-    where which why with";
+    where which why with your put there this that get go need want use during while be";
 /// "Roll back" and "rollback" are one term, as are "back up" and "backup".
 const PARTICLES: [&str; 4] = ["back", "out", "over", "up"];
 /// Verbs that mean something else with these words: to log in has nothing to do with logs.
@@ -30,7 +30,15 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("unfreeze thaw", "unlock freeze"),
     ("sha revision git", "commit"),
     ("audit blame", "who history"),
-    ("pin", "hold"),
+    ("pin skip exclude", "hold"),
+    ("cancel stop halt interrupt", "abort"),
+    ("deploy deployment ship", "release rollout"),
+    ("forgot forget", "forgotten lost"),
+    ("google okta oidc oauth saml ldap", "sso"),
+    ("denied forbidden unauthorized unauthorised", "access grant"),
+    ("block prevent holiday weekend", "freeze"),
+    ("app application", "service"),
+    ("downtime", "outage drain"),
     ("old previous earlier", "older"),
     ("undo revert", "rollback"),
     ("password credential", "secret"),
@@ -41,7 +49,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("env", "environment"),
     ("config", "configuration configure settings"),
     ("update", "upgrade"),
-    ("host vm", "machine"),
+    ("host vm server box instance", "machine"),
     ("pipeline", "ci"),
     ("delete decommission", "remove"),
 ];
@@ -86,7 +94,8 @@ fn stem(word: &str) -> &str {
         return word;
     }
     let stems = ["ing", "ies", "ied", "ed", "es", "e", "y"].into_iter().filter_map(|ending| word.strip_suffix(ending));
-    let singular = word.strip_suffix('s').filter(|rest| !rest.ends_with('s')).map(|rest| rest.trim_end_matches('y'));
+    let singular = word.strip_suffix('s').filter(|rest| !rest.ends_with('s'));
+    let singular = singular.into_iter().flat_map(|rest| [rest.trim_end_matches('y'), rest]);
     stems.map(undouble).chain(singular).find(|stem| stem.len() >= 3).unwrap_or(word)
 }
 
@@ -106,6 +115,7 @@ mod tests {
             "release Releases released RELEASING",
             "policy policies",
             "deploy deploys",
+            "key keys",
             "process processes",
             "pin pins pinned pinning",
             "add added",
