@@ -16,6 +16,8 @@ use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::releases::{DiffOut, DryRunReport, PromoteIn};
 use grapevine_tree::pack::ScanOptions;
 use shared::format::printable;
+use shared::wire::accounts::UserRole;
+use shared::wire::identity::IdentityOut;
 use shared::wire::labels::Labels;
 use tracing::warn;
 
@@ -145,9 +147,10 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     let session = session(&common)?;
     let deployed = session.deployed(all).await?;
     let prefix = prefix.as_deref();
-    // A user with grants works with other people's artifacts. The JSON of those has other fields, so a script must ask for it.
-    let has_grants = !all && !common.json && !session.client.me().await?.grants.is_empty();
-    if !all && !has_grants {
+    // A viewer and a user with grants work with other people's artifacts. The JSON of those has other fields, so a script
+    // must ask for it.
+    let is_about_others = |me: IdentityOut| me.role == UserRole::Viewer || !me.grants.is_empty();
+    if !all && (common.json || !is_about_others(session.client.me().await?)) {
         match session.list(prefix).await {
             Ok(files) if common.json => {
                 let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();

@@ -28,6 +28,7 @@ pub(super) fn context(matches: &ArgMatches, layers: &Layers<'_>) -> Context {
         directory: if needs_sudo { Vec::new() } else { repeat(&[DATA_DIR]) },
         inherited_user: if is_client { inherited_user(layers) } else { None },
         needs_sudo,
+        is_client,
     }
 }
 

@@ -119,7 +119,7 @@ mod slow {
 
         let (text, _) = run(&fleet.url, "status app.conf --wait 100ms", 1);
         let starts = [
-            "app.conf v1: 1 of 3 machines done, 1 failed, 1 offline",
+            "alice/app.conf v1: 1 of 3 machines done, 1 failed, 1 offline",
             "  worker-10  failed   ",
             "      | syntax error",
             "      | ",

@@ -51,11 +51,14 @@ pub(crate) async fn bob_stops_and_undoes_a_release_of_ci(fleet: &Fleet, other: &
     assert_eq!([team.live("web-1", 0), team.live("web-2", 0)], ["one", "one"]);
     bob(1, "pull ci/prod/shop", "`grapevine user grant bob publish ci/prod/shop`");
     bob(0, "ls", "ci/prod/shop");
-    bob(2, "history ci/staging/shop", "you have no file named");
+    team.says("vera", 0, "ls", "ci/prod/shop");
+    bob(2, "history ci/staging/shop", "ci/staging/shop has no version, or you have no right on it");
 
     // The second run of CI has new content, so only the lock stands in its way.
     team.push("job", 0, "three", "staging/shop");
     let locked = "ci/prod/shop is locked by bob: checkout-is-down";
+    team.says("job", 0, "promote staging/shop prod/shop --dry-run", locked);
+    assert!(team.push("job", 0, "three", "prod/shop --dry-run").contains(locked));
     team.says("job", 2, "promote staging/shop prod/shop", locked);
     team.says("job", 1, "promote staging/shop prod/shop --despite-lock", "cannot override a lock");
     team.says("job", 1, "unlock shop", "limited to some names");
@@ -108,6 +111,7 @@ async fn user_and_token_act_on_the_server_of_the_url() {
             (2, "user grant nobody operate admin/*", "user nobody does not exist"),
             (0, "user grant bob publish admin/*", "A publisher can run code"),
             (0, "user list", "bob  user  publish admin/*\n"),
+            (2, "token create bob --scope admin/*", "a limited token has none of its user's grants"),
             (2, "user revoke bob operate admin/*", "has no grant `operate admin/*`"),
             (0, "user revoke bob publish admin/*", "Revoked"),
             (2, "user add bob", "already exists"),
@@ -120,7 +124,8 @@ async fn user_and_token_act_on_the_server_of_the_url() {
         }
     }
 
-    team.says("bob", 1, "user add mallory", "Permission denied");
+    team.says("admin", 2, "user add bob", "`grapevine user change bob --role ROLE`");
+    team.says("bob", 1, "user add mallory", "needs the role admin");
     team.says("admin", 2, "user remove-all", "needs a stopped server");
     team.run("admin", &format!("token revoke {}", team.token("laptop")));
     team.says("laptop", 1, "ls", "requires authentication");
@@ -132,10 +137,16 @@ async fn name_with_a_slash_has_one_meaning_for_everyone() {
     let fleet = Fleet::cluster(1, &[]);
     let mut team = Team::start(&fleet, &[], &[]).await;
     team.add("ci", "user", &[]);
-    team.add("bob", "user", &["publish ci/*"]);
+    team.add("bob", "user", &[]);
 
-    // Nothing has that name yet, so it is Bob's own.
-    assert!(team.push("bob", 0, "bobs", "ci/early").starts_with("bob/ci/early v1:"));
+    // A new name is Bob's own, until he has a grant on artifacts of its first segment.
+    team.push("bob", 0, "first", "ci/early");
+    team.run("admin", "user grant bob publish ci/*");
+    assert!(team.push("bob", 0, "bobs", "ci/early").starts_with("ci/early v2:"));
+    assert!(team.push("bob", 0, "late", "ci/late").starts_with("ci/late v1:"));
+    team.says("ci", 0, "history late", "bob");
+    assert!(team.push("admin", 0, "own", "ci/other").starts_with("admin/ci/other v1:"));
+
     team.push("ci", 0, "one", "site");
     for (version, who, spelled) in [(2, "ci", "site"), (3, "admin", "ci/site"), (4, "bob", "ci/site")] {
         let printed = team.push(who, 0, who, "ci/site");
@@ -157,8 +168,8 @@ async fn name_with_a_slash_has_one_meaning_for_everyone() {
 
     team.says("bob", 2, "pull site", "did you mean ci/site?");
     team.says("bob", 1, "rm ci/site", "only the owner of ci/site or an admin");
-    team.says("bob", 2, "lock ci/sight", "you have no file named");
-    team.says("bob", 2, "unlock ci/sight", "you have no file named");
+    team.says("bob", 2, "lock ci/sight", "ci/sight has no version");
+    team.says("bob", 2, "unlock ci/sight", "ci/sight has no version");
     team.says("ci", 0, "rm ci/site", "site v4: deleted");
 }
 
@@ -175,7 +186,7 @@ mod slow {
         team.push("bob", 0, "two", "ci/staging/shop --with ci/staging/env=env");
 
         let promote = "promote ci/staging/shop ci/prod/shop --with ci/prod/env=ci/staging/env";
-        team.says("bob", 1, promote, "you may not publish every name of the set");
+        team.says("bob", 1, promote, "lack the right `publish` on one of the artifacts");
         team.run("admin", "user grant bob publish ci/prod/env");
         team.says("bob", 0, &format!("{promote} --dry-run"), "+blue");
         team.says("bob", 2, &format!("{promote} --if-version 9"), "is at v1, not v9");
@@ -195,12 +206,19 @@ mod slow {
         team.workspace.write("env/page", "green");
         team.push("bob", 3, "three", "ci/prod/shop --with ci/prod/env=env --despite-lock");
         for command in ["rollout pause", "rollout resume", "rollout abort", "rollback"] {
-            team.says("carl", 1, &format!("{command} ci/prod/shop"), "you may not operate every name of the set");
+            team.says(
+                "carl",
+                1,
+                &format!("{command} ci/prod/shop"),
+                "lack the right `operate` on one of the artifacts",
+            );
         }
         team.run("bob", "rollback ci/prod/shop");
 
-        team.says("carl", 1, "rollback ci/prod/shop --from 2", "you may not operate every name of the set");
+        team.says("carl", 1, "rollback ci/prod/shop --from 2", "lack the right `operate` on one of the artifacts");
+        team.says("carl", 0, "lock shop", "the service shop has other artifacts, whose locks stay as they are");
         team.run("admin", "user grant carl operate ci/prod/env");
+        assert!(!team.expect("carl", 0, "lock shop").contains("other artifacts"));
         team.run("carl", "rollback ci/prod/shop --from 2");
         assert_eq!([0, 1].map(|index| team.live("web-2", index)), ["one", "red"]);
     }
@@ -241,7 +259,7 @@ mod slow {
             let refusal = "bob lacks the right `publish` on admin/fleet";
             team.says("bob", 1, "push fleet --user admin", refusal);
             team.says("bob", 1, "promote shop fleet --user admin", refusal);
-            team.expect("bob", 2, "push fleet --name admin/fleet");
+            team.says("bob", 1, "push fleet --name admin/fleet", refusal);
             team.expect("bob", 1, "lock fleet --user admin");
             team.run("admin", "push fleet");
         }
@@ -290,6 +308,11 @@ mod slow {
         assert!(team.push("bob", 1, "other", "admin/key --readers role=web").contains("can change the readers"));
         team.push("admin", 0, "fresh", "key --readers role=db,env=prod");
         team.push("bob", 0, "fresher", "admin/key");
+
+        team.push("admin", 0, "wide", "wide --readers role=db");
+        for command in ["promote admin/key admin/wide", "promote admin/key admin/wide --dry-run"] {
+            team.says("bob", 2, command, "cannot promote admin/key to admin/wide: the target's readers");
+        }
 
         let refusal = "admin/key had this content before its readers were narrowed";
         assert!(team.push("bob", 1, "seen by many", "admin/key").contains(refusal));

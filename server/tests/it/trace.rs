@@ -35,6 +35,6 @@ mod slow {
             assert!(code == 0 && stdout.starts_with("plan 1&2 v1: "), "{stdout}{stderr}");
         }
         let (code, _, stderr) = trace("1&2");
-        assert!(code == 1 && stderr.contains("Not found") && stderr.contains("\"1&2\""), "{stderr}");
+        assert!(code == 1 && stderr.contains("no visible file has the name or ID \"1&2\""), "{stderr}");
     }
 }

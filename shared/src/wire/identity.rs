@@ -32,6 +32,9 @@ pub struct IdentityOut {
     /// The rights that the caller has on other people's artifacts. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
+    /// The owners that those grants name. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grant_owners: Vec<String>,
     /// Whether the server runs the demonstration of `--demo`. Omitted if it does not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub demo: bool,

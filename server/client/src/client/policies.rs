@@ -2,7 +2,7 @@
 
 use futures_util::TryStreamExt as _;
 use grapevine_base::names::Name;
-use grapevine_control::wire::lock::{LockIn, LockOut};
+use grapevine_control::wire::lock::{Lock, LockIn, LockOut};
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesOut;
@@ -30,6 +30,10 @@ impl Client {
 
     pub(crate) async fn clear_policy(&self, name: &Name) -> Result<(), ClientError> {
         self.fetch(Method::DELETE, &policy_path(name), REQUEST_TIMEOUT).await.map(drop)
+    }
+
+    pub(crate) async fn lock(&self, name: &Name) -> Result<Option<Lock>, ClientError> {
+        self.optional(&format!("/locks/{}", encode(name))).await
     }
 
     /// With `lock`, locks the artifact, and otherwise unlocks it.

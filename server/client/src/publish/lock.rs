@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::wire::lock::{LockIn, LockOut};
+use tracing::warn;
 
 use crate::publish::Session;
 use crate::publish::error::PublishError;
@@ -13,6 +14,12 @@ impl Session {
     /// has the name of its main artifact, and a freeze that left out its settings would be none.
     pub async fn lockable(&self, name: Name) -> Result<Vec<(Self, Name)>, PublishError> {
         let service = self.client.services().await?.into_iter().find(|service| service.name == name.as_str());
+        if service.as_ref().is_some_and(|service| service.has_hidden_names) {
+            warn!(
+                "the service {name} has other artifacts, whose locks stay as they are because you have no right on them"
+            );
+        }
+
         let members = service.map_or_default(|service| service.names);
         let mut names: BTreeSet<QualifiedName> = members.iter().filter_map(|it| it.name.parse().ok()).collect();
         if names.is_empty() {

@@ -1,6 +1,7 @@
 //! Decides whose artifact a name means.
 //!
-//! `A/B` is the artifact `B` of the user `A` if that exists or a machine deploys it, and otherwise the user's own artifact `A/B`.
+//! `A/B` is the artifact `B` of the user `A` or the user's own artifact `A/B`, whichever exists or is deployed. A new name is
+//! that of `A` only for a user who has a grant on artifacts of `A`.
 
 use std::collections::BTreeSet;
 
@@ -25,14 +26,21 @@ impl Session {
     /// Fails if a request fails, or the name means two artifacts.
     pub async fn address(self, name: Name) -> Result<(Self, Name), PublishError> {
         let Ok(theirs) = name.as_str().parse::<QualifiedName>() else { return Ok((self, name)) };
-        if !self.knows(&theirs).await? {
+        let (is_theirs, me) = try_join!(self.knows(&theirs), self.client.me())?;
+        if !is_theirs && me.user.is_none() {
+            let list = Hint::client("ls");
+            return Err(PublishError::Refused(format!(
+                "{theirs} does not exist, and no user is given; list names with {list}, or pass --user NAME"
+            )));
+        }
+        if !is_theirs && !me.grant_owners.iter().any(|owner| owner == theirs.owner.as_str()) {
             return Ok((self, name));
         }
 
         if let Some(user) = self.client.reader().await?
-            && self.knows(&QualifiedName { owner: user.clone(), name }).await?
+            && self.knows(&QualifiedName { owner: user.clone(), name: name.clone() }).await?
         {
-            return Err(ambiguous(&theirs, &user).into());
+            return if is_theirs { Err(ambiguous(&theirs, &user).into()) } else { Ok((self, name)) };
         }
 
         let (session, name) = self.for_owner_of(theirs.clone());
@@ -70,7 +78,6 @@ impl Session {
         let Some((first, _)) = name.as_str().split_once('/') else { return Ok(()) };
         let me = self.client.me().await?;
         let is_user = me.user.as_deref() == Some(first)
-            || me.grants.iter().any(|grant| grant.pattern.starts_with(&format!("{first}/")))
             || (me.authenticated
                 && me.role == UserRole::Admin
                 && self.client.users().await?.iter().any(|user| user.name == first));
@@ -117,7 +124,8 @@ impl Session {
         let spelled = self.client.spell(name);
         let namesakes = self.namesakes(name).await.unwrap_or_default();
         PublishError::Refused(if spelled != name.as_str() {
-            format!("{spelled} has no version")
+            let is_grantee = self.client.me().await.is_ok_and(|me| !me.grants.is_empty());
+            format!("{spelled} has no version{}", if is_grantee { ", or you have no right on it" } else { "" })
         } else if namesakes.is_empty() {
             let others = if spelled.contains('/') { ", and no right on such a file of another user" } else { "" };
             format!("you have no file named {name}{others}; list names with {}", Hint::client("ls"))

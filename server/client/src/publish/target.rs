@@ -6,6 +6,7 @@ use grapevine_base::names::Name;
 use grapevine_control::publish_rules::has_stray_spaces;
 use reqwest::StatusCode;
 use shared::wire::rest::FileOut;
+use tracing::warn;
 
 use crate::error::ClientError;
 use crate::publish::Session;
@@ -50,6 +51,14 @@ impl Target {
             Some(expected) if expected != latest => Err(self.unexpected_version(latest)),
             _ => Ok(()),
         }
+    }
+
+    /// A dry run works during a freeze, but must not suggest that the release would.
+    pub(super) async fn warn_of_lock(&self) -> Result<(), PublishError> {
+        if let Some(lock) = self.session.client.lock(&self.name).await? {
+            warn!("{}; a release of other content needs --despite-lock", lock.sentence());
+        }
+        Ok(())
     }
 
     /// Refuses a set before anything is sent. Returns the `OWNER/NAME` of each member.

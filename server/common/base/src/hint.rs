@@ -20,6 +20,8 @@ pub struct Context {
     pub inherited_user: Option<String>,
     /// Whether the data directory belongs to a packaged service.
     pub needs_sudo: bool,
+    /// Whether the command can connect to a server. The hints of a server reach clients on other machines.
+    pub is_client: bool,
 }
 
 impl Context {
@@ -66,6 +68,11 @@ impl Hint {
     pub fn local(command: &'static str) -> Self {
         let Context { directory, needs_sudo, .. } = Context::current();
         Self { needs_sudo, command, flags: directory, ..Self::default() }
+    }
+
+    /// Suggests a command for accounts. A server sends it to a client, which cannot use the server's data directory.
+    pub fn for_accounts(command: &'static str) -> Self {
+        if Context::current().is_client { Self::local(command) } else { Self::client(command) }
     }
 
     pub fn operand(self, operand: &str) -> Self {

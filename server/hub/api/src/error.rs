@@ -23,7 +23,6 @@ use grapevine_storage::store::error::StoreError;
 use grapevine_supervisor::supervisor::SupervisorError;
 use parking_lot::Mutex;
 use shared::ids::{IdError, UserId, Version};
-use shared::wire::accounts::UserRole;
 use shared::wire::directory::DirectoryError;
 use shared::wire::rest::{Problem, USER_HEADER};
 use tokio::task::JoinError;
@@ -58,8 +57,8 @@ pub enum ApiError {
     /// A trusted proxy authenticated a user who has no account.
     #[error("{0} has no account on this server")]
     NoAccount(UserId),
-    #[error("the role {0} does not permit this request, or the token is read-only")]
-    NotAllowed(UserRole),
+    #[error("{0}")]
+    NotAllowed(String),
     /// With the first part of the remedy.
     #[error("without accounts, the API serves only its own machine; {0}pass --allow-unauthenticated to let anyone in")]
     LocalOnly(&'static str),

@@ -71,6 +71,7 @@ async fn me() -> Json<IdentityOut> {
         cluster: None,
         scoped: false,
         grants: Vec::new(),
+        grant_owners: Vec::new(),
         demo: false,
         downloads: false,
         user: None,

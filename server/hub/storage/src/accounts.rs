@@ -67,16 +67,16 @@ pub enum AccountsError {
     NoUser(UserId),
     #[error(
         "user {0} already exists; use {change} to change the role",
-        change = Hint::local("user change").operand(.0.as_str()).options("--role ROLE")
+        change = Hint::for_accounts("user change").operand(.0.as_str()).options("--role ROLE")
     )]
     Taken(UserId),
     #[error("the first user must be an admin; pass --role admin")]
     FirstAdmin,
-    #[error("token {0} does not exist")]
+    #[error("token {0} does not exist; list the IDs with {list}", list = Hint::for_accounts("token list"))]
     NoToken(String),
     #[error(
         "{0} is the last admin; first promote another user with {change}",
-        change = Hint::local("user change NAME --role admin")
+        change = Hint::for_accounts("user change NAME --role admin")
     )]
     LastAdmin(UserId),
     #[error(transparent)]

@@ -8,7 +8,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use shared::ids::Version;
-use shared::wire::accounts::UserRole;
 use shared::wire::release_event::ReleaseFrame;
 use shared::wire::stream::StreamFrame;
 
@@ -111,7 +110,7 @@ fn problem_types_keep_their_status_codes() {
         ApiError::TooManyAttempts,
         ApiError::SomebodyElse("alice".parse().unwrap()),
         ApiError::NoAccount("alice".parse().unwrap()),
-        ApiError::NotAllowed(UserRole::User),
+        ApiError::NotAllowed(String::new()),
         ApiError::ForeignCaller(String::new()),
         ApiError::NotOwner,
         ApiError::NotFound,

@@ -85,7 +85,7 @@ mod slow {
         web.workspace.run("policy site --stages 1,pause --soak 0");
         web.push("new", " --detach", 0);
         web.wait_for_state(&fleet, StagesState::Paused).await;
-        web.workspace.refuses("promote site prod", "a rollout is replacing site v3");
+        web.workspace.refuses("promote site prod", "a rollout is replacing alice/site v3");
         web.workspace.run("promote site prod --version 2 --detach");
     }
 

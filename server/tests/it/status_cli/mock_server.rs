@@ -152,6 +152,7 @@ mod slow {
         let unavailable = response("502 Bad Gateway", "");
         let not_found = problem(404, "not-found", "");
         let (url, requests) = serve(vec![
+            ok(&json!({"user": null, "role": "admin", "reads_only": false, "authenticated": false})),
             ok(&json!([rollout(false)])),
             open.clone(),
             not_found.clone(),

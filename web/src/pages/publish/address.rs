@@ -1,6 +1,7 @@
 //! Decides whose artifact the name in the publishing dialog means, by the rule of the command line.
 //!
-//! `A/B` is the artifact `B` of the user `A` if that exists or a machine deploys it, and otherwise the user's own artifact `A/B`.
+//! `A/B` is the artifact `B` of the user `A` or the user's own artifact `A/B`, whichever exists or is deployed. A new name is
+//! that of `A` only for a user who has a grant on artifacts of `A`.
 
 use dashboard::api::RestError;
 use grapevine_control::wire::machine::MachineOut;
@@ -51,6 +52,7 @@ impl Address {
                 Err(RestError::refusal(&format!("the owner appears twice; enter {name}")))
             }
             (false, false) if is_self => Ok(named),
+            (false, false) if rest::fleet::identity().await?.grant_owners.contains(&owner.to_string()) => Ok(named),
             (false, _) => own.unless_namesake().await,
         }
     }

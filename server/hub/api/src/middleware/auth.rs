@@ -190,8 +190,18 @@ impl Actor {
         {
             identity.user = user.clone();
         }
-        if !permission.is_granted_to(identity.role) || (identity.reads_only && !is_read(method)) {
-            return Err(ApiError::NotAllowed(identity.role));
+
+        if !permission.is_granted_to(identity.role) {
+            let roles = [UserRole::Viewer, UserRole::User, UserRole::Admin].into_iter();
+            let roles: Vec<_> = roles.filter(|role| permission.is_granted_to(*role)).map(|it| it.to_string()).collect();
+            return Err(ApiError::NotAllowed(format!(
+                "this request needs the role {}, and it was made with the role {}",
+                roles.join(" or "),
+                identity.role
+            )));
+        }
+        if identity.reads_only && !is_read(method) {
+            return Err(ApiError::NotAllowed("the token is read-only".to_owned()));
         }
         Ok(identity)
     }

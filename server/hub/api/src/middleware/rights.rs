@@ -151,15 +151,14 @@ impl Rights {
     /// Explains a refusal, with the grant that would lift it.
     pub(crate) fn require(&self, right: Right, owner: &UserId, name: &str) -> Result<(), ApiError> {
         let Some(caller) = &self.identity else { return Ok(()) };
+        self.token.require_of(owner, name)?;
         if self.right_on(owner, name) >= Some(right) {
             return Ok(());
         }
 
         let user = &caller.user;
         let name = format!("{owner}/{name}");
-        let message = if self.token.is_limited() {
-            format!("this token is limited to some names of {user}, which exclude {name}")
-        } else if right == Right::Own {
+        let message = if right == Right::Own {
             format!("only the owner of {name} or an admin may do this")
         } else if caller.role == UserRole::User {
             let right = right.max(Right::Operate);

@@ -73,9 +73,14 @@ impl TokenScope {
 
     /// Checks one of the user's own names.
     pub(crate) fn require(&self, name: &str) -> Result<(), ApiError> {
-        let Some(scope) = self.0.as_ref().filter(|scope| !scope.includes(&scope.user, &nfc(name))) else {
+        self.0.as_ref().map_or(Ok(()), |scope| self.require_of(&scope.user, name))
+    }
+
+    pub(crate) fn require_of(&self, owner: &UserId, name: &str) -> Result<(), ApiError> {
+        let Some(scope) = self.0.as_ref().filter(|scope| !scope.includes(owner, &nfc(name))) else {
             return Ok(());
         };
+        let name = if *owner == scope.user { name.to_owned() } else { format!("{owner}/{name}") };
         let message = format!("this token is limited to the names {}, which exclude {name}", scope.patterns.join(" "));
         Err(ApiError::Rejected(StatusCode::FORBIDDEN, printable(&message)))
     }

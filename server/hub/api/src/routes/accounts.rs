@@ -51,6 +51,7 @@ pub(crate) async fn me(
     let cluster = fleet.cluster().role().map(|_| fleet.cluster().name().to_string());
     let demo = state.swarm.workload().get().is_some();
     let scoped = rights.token.is_limited();
+    let grant_owners = grants::owners(rights.grants()).iter().map(UserId::to_string).collect();
     let grants = rights.grants().to_vec();
     let downloads = state.config.downloads.is_some();
     Ok(Json(IdentityOut {
@@ -62,6 +63,7 @@ pub(crate) async fn me(
         cluster,
         scoped,
         grants,
+        grant_owners,
         demo,
         downloads,
     }))

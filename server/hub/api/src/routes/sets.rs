@@ -376,5 +376,7 @@ fn require_right(right: Right, name: &QualifiedName, rights: &Rights) -> Result<
     if rights.may(right, name) {
         return Ok(());
     }
-    Err(ApiError::NoRight(format!("you may not {right} every name of the set")))
+    Err(ApiError::NoRight(format!(
+        "you lack the right `{right}` on one of the artifacts that are released together; an admin can grant it on each of them"
+    )))
 }

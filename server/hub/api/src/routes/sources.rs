@@ -54,21 +54,28 @@ pub(super) async fn take_over(
     request: &mut Request,
 ) -> Result<NewContent, ApiError> {
     source.content.ok_or(StoreError::from(NameConflict::Pruned(source.version)))?;
-    match state.store.named(name.clone()).await {
-        Ok(latest) if (latest.content_type == MEDIA_TYPE) != (source.content_type == MEDIA_TYPE) => {
-            let reason = "only one of the two names is a directory; change the target with `push --allow-kind-change`";
-            return Err(ApiError::Conflict(reason.to_owned()));
-        }
-        Ok(_) | Err(StoreError::NotFound) => {}
-        Err(error) => return Err(error.into()),
+    let latest = match state.store.named(name.clone()).await {
+        Err(StoreError::NotFound) => None,
+        found => Some(found?),
+    };
+    let refuse =
+        |reason: &str| ApiError::Conflict(format!("cannot promote {} to {name}: {reason}", source.full_name()));
+    if latest.as_ref().is_some_and(|it| (it.content_type == MEDIA_TYPE) != (source.content_type == MEDIA_TYPE)) {
+        return Err(refuse(
+            "only one of the two names is a directory; change the target with `push --allow-kind-change`",
+        ));
     }
+
+    // The commit checks the readers again, but a dry run has none.
+    request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
+    let expected = state.store.expected_readers(name.clone(), latest, request.readers.clone()).await?;
+    expected.map_err(|error| refuse(&error.to_string()))?;
 
     if request.note.message.is_none() {
         request.note.message = state.store.message_of(source.id.clone(), source.version).await?;
     }
     let origin = Origin::Promotion { name: source.full_name(), version: source.version.0 };
     request.note.origin = Some(origin);
-    request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
     copy(state, source, name.name.to_string()).await
 }
 

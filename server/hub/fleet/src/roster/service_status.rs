@@ -219,6 +219,7 @@ impl Roster {
             verdict,
             facts,
             names,
+            has_hidden_names: !hidden.is_empty(),
             restarted_at,
             operation: restart.and_then(|it| it.operation.id),
             groups: Vec::new(),

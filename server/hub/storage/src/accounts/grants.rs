@@ -1,5 +1,8 @@
 //! Grants: the rights of a user on other people's artifacts.
 
+use std::collections::BTreeSet;
+
+use grapevine_base::hint::Hint;
 use grapevine_base::name_filter::{FilterError, NameFilter, expand, mistake};
 use grapevine_base::unicode::nfc;
 use shared::ids::UserId;
@@ -24,7 +27,7 @@ pub enum GrantError {
     Right(Right),
     #[error("{0} has the role {1}, and grants apply only to the role user")]
     Role(UserId, UserRole),
-    #[error("{0} has no grant `{1}`; list the grants with `grapevine user list`")]
+    #[error("{0} has no grant `{1}`; list the grants with {list}", list = Hint::for_accounts("user list"))]
     Absent(UserId, Grant),
 }
 
@@ -70,6 +73,20 @@ pub fn in_effect<'a>(accounts: &'a Accounts, user: &UserId) -> &'a [Grant] {
         (Some(UserRole::User), Some(grants)) => grants,
         _ => &[],
     }
+}
+
+/// Returns the users whose artifacts the grants are about.
+pub fn owners(grants: &[Grant]) -> BTreeSet<UserId> {
+    grants.iter().flat_map(|grant| owners_in(&grant.pattern)).collect()
+}
+
+/// Reads the first segment of each alternative of a pattern as a user.
+pub(super) fn owners_in(pattern: &str) -> impl Iterator<Item = UserId> {
+    expand(pattern).into_iter().flatten().filter_map(|alternative| owner_in(alternative.trim()))
+}
+
+fn owner_in(alternative: &str) -> Option<UserId> {
+    alternative.split_once('/')?.0.parse().ok()
 }
 
 /// Gives a user a right, in place of any other right on the same pattern. Performs blocking I/O.
@@ -122,8 +139,9 @@ fn check(accounts: &Accounts, Grant { right, pattern }: &Grant) -> Result<(), Gr
             return Err(GrantError::Mistake(alternative.to_owned(), reason));
         }
         // A removed user still owns artifacts.
-        let owner = alternative.split_once('/').and_then(|(owner, _)| owner.parse().ok());
-        if !owner.is_some_and(|owner| accounts.users.contains_key(&owner) || accounts.removed.contains(&owner)) {
+        if !owner_in(alternative)
+            .is_some_and(|owner| accounts.users.contains_key(&owner) || accounts.removed.contains(&owner))
+        {
             return Err(GrantError::NoOwner(alternative.to_owned()));
         }
     }
@@ -169,6 +187,12 @@ mod tests {
         }
         assert_eq!(right(&[of(Right::Publish, "ci/{shop,fleet}")]), Some(Right::Publish));
         assert_eq!(right(&[of(Right::Publish, "ci/*"), of(Right::Operate, "ci/fleet")]), Some(Right::Operate));
+    }
+
+    #[test]
+    fn every_alternative_names_an_owner() {
+        let grants = [of(Right::Operate, "ci/{a,b}/*"), of(Right::Publish, "{ann,bob}/site")];
+        assert_eq!(owners(&grants), ["ann", "bob", "ci"].map(user).into());
     }
 
     #[test]

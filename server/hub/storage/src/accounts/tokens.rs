@@ -12,7 +12,7 @@ use shared::wire::accounts::{Accounts, Token};
 use shared::wire::identity::ScopedTokenOut;
 
 use crate::accounts::scope::{self, Scope};
-use crate::accounts::{AccountsError, Location, SECRET_BYTES};
+use crate::accounts::{AccountsError, Location, SECRET_BYTES, grants};
 
 const ID_DIGITS: usize = 12;
 const MAX_DESCRIPTION_BYTES: usize = 200;
@@ -31,6 +31,11 @@ pub struct TokenTerms {
 pub enum TokenError {
     #[error("invalid scope: {0}")]
     Scope(#[from] FilterError),
+    #[error(
+        "the scope {0:?} would not reach the artifacts of {1}, because a limited token has none of its user's grants; \
+         leave out the scope, or create the token for {1}"
+    )]
+    Granted(String, UserId),
     #[error("a token's description must be one line of at most {MAX_DESCRIPTION_BYTES} bytes")]
     Description,
 }
@@ -75,6 +80,15 @@ pub fn create_token(at: &(impl Location + ?Sized), user: &UserId, terms: TokenTe
         if !accounts.users.contains_key(&token.user) {
             return Err(AccountsError::NoUser(token.user));
         }
+
+        let owners = grants::owners(grants::in_effect(accounts, &token.user));
+        for pattern in terms.patterns {
+            let granted = grants::owners_in(&pattern).find(|owner| owners.contains(owner));
+            if let Some(owner) = granted {
+                return Err(TokenError::Granted(pattern, owner).into());
+            }
+        }
+
         accounts.tokens.insert(id, token);
         Ok(text)
     })

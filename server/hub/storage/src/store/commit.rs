@@ -161,7 +161,8 @@ pub enum CommitError {
     )]
     Withdrawn(String, Version),
     #[error(
-        "{}; nothing was published. To end the lock, run {}; for a hotfix, pass --despite-lock or `despite_lock=true`",
+        "{}; nothing was published. With a token that is not limited, end the lock with {}, or release a hotfix \
+         with --despite-lock or `despite_lock=true`",
         .0.sentence(), Hint::client("unlock").operand(&.0.name)
     )]
     Locked(Box<Lock>),
