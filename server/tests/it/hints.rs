@@ -79,7 +79,7 @@ fn server_without_accounts_needs_an_owner_or_a_user() {
         let refusal = run(1, &format!("{command} site"));
         assert!(refusal.contains("pass --user") && !refusal.contains("authentication"), "{refusal}");
     }
-    assert!(run(1, "push site --name web/nginx").contains("--user"));
+    assert!(run(2, "push site --name web/nginx").contains("--user"));
 
     workspace.write("site/page", "two");
     run(0, "pull alice/site copy");

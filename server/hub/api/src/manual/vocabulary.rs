@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 /// Words that make a question of a topic.
 const FILLERS: &str = "a an and are can do does for from how i in is it me mean my of on our should the to we what when \
-    where which why with your put there this that get go need want use during while be";
+    where which why with your there this that get go need want use during while be";
 /// "Roll back" and "rollback" are one term, as are "back up" and "backup".
 const PARTICLES: [&str; 4] = ["back", "out", "over", "up"];
 /// Verbs that mean something else with these words: to log in has nothing to do with logs.
@@ -37,6 +37,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("google okta oidc oauth saml ldap", "sso"),
     ("denied forbidden unauthorized unauthorised", "access grant"),
     ("block prevent holiday weekend", "freeze"),
+    ("put store save", "publish"),
     ("app application", "service"),
     ("downtime", "outage drain"),
     ("old previous earlier", "older"),
