@@ -50,6 +50,7 @@ pub(crate) async fn bob_stops_and_undoes_a_release_of_ci(fleet: &Fleet, other: &
     bob(0, "restart shop", "restarted on 2 of 2");
     assert_eq!([team.live("web-1", 0), team.live("web-2", 0)], ["one", "one"]);
     bob(1, "pull ci/prod/shop", "`grapevine user grant bob publish ci/prod/shop`");
+    bob(1, "push source --name ci/dev/shop --dry-run", "`grapevine user grant bob publish ci/dev/shop`");
     bob(0, "ls", "ci/prod/shop");
     team.says("vera", 0, "ls", "ci/prod/shop");
     bob(2, "history ci/staging/shop", "ci/staging/shop has no version, or you have no right on it");
@@ -140,11 +141,12 @@ async fn name_with_a_slash_has_one_meaning_for_everyone() {
     team.add("bob", "user", &[]);
 
     // A new name is Bob's own, until he has a grant on artifacts of its first segment.
-    team.push("bob", 0, "first", "ci/early");
+    assert!(team.push("bob", 0, "first", "ci/early").starts_with("bob/ci/early v1:"));
     team.run("admin", "user grant bob publish ci/*");
     assert!(team.push("bob", 0, "bobs", "ci/early").starts_with("ci/early v2:"));
     assert!(team.push("bob", 0, "late", "ci/late").starts_with("ci/late v1:"));
     team.says("ci", 0, "history late", "bob");
+    assert!(team.push("bob", 2, "later", "late").contains("write ci/late instead"));
     assert!(team.push("admin", 0, "own", "ci/other").starts_with("admin/ci/other v1:"));
 
     team.push("ci", 0, "one", "site");

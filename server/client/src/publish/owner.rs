@@ -77,11 +77,14 @@ impl Session {
     pub(super) async fn disambiguate_new(&self, name: &Name) -> Result<(), ClientError> {
         let Some((first, _)) = name.as_str().split_once('/') else { return Ok(()) };
         let me = self.client.me().await?;
-        let is_user = me.user.as_deref() == Some(first)
-            || (me.authenticated
-                && me.role == UserRole::Admin
-                && self.client.users().await?.iter().any(|user| user.name == first));
-        if is_user {
+
+        // Only an admin can list the users.
+        let may_be_user = match me.role {
+            UserRole::Admin if me.authenticated => self.client.users().await?.iter().any(|user| user.name == first),
+            UserRole::Admin => me.user.as_deref() == Some(first),
+            _ => true,
+        };
+        if may_be_user {
             spell_in_full();
         }
         Ok(())
@@ -100,14 +103,14 @@ impl Session {
             return Ok(());
         }
 
-        // The machines show a user only the deployments that they have a right on, whereas a file may merely be shared.
         let machines = self.client.roster().await?;
         let deployed = machines.iter().flat_map(|it| &it.deployments).filter_map(|it| it.name.parse().ok());
         let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.to_string());
         let mut namesakes: BTreeSet<_> = deployed.collect();
-        if is_admin {
-            namesakes.extend(self.namesakes(name).await?);
-        }
+
+        // A user also sees the files that are merely shared with them.
+        let is_granted = |other: &String| me.grant_owners.iter().any(|owner| *other == format!("{owner}/{name}"));
+        namesakes.extend(self.namesakes(name).await?.into_iter().filter(|other| is_admin || is_granted(other)));
 
         let own = format!("{user}/{name}");
         if namesakes.is_empty() || namesakes.contains(&own) {

@@ -50,9 +50,10 @@ impl Promotion {
     /// Returns the target's name and its differences from the source, and publishes nothing.
     pub async fn preview(&self, options: &PromoteIn) -> Result<(String, DiffOut), PublishError> {
         self.target.check_version()?;
-        self.target.warn_of_lock().await?;
         let diff = self.session().client.preview_promotion(&self.source.id, self.body(options)).await;
-        Ok((self.target.spelled(), diff.map_err(|error| self.explain(error))?))
+        let diff = diff.map_err(|error| self.explain(error))?;
+        self.target.warn_of_lock().await?;
+        Ok((self.target.spelled(), diff))
     }
 
     /// Publishes this promotion and all `others`, or none.

@@ -152,8 +152,8 @@ impl Session {
     pub async fn preview(&self, request: PushRequest) -> Result<(String, DiffOut), PublishError> {
         let prepared = self.prepare(request).await?;
         prepared.target.check_version()?;
-        prepared.target.warn_of_lock().await?;
         let (diff, _hash) = self.send(&prepared, Purpose::DryRun).await?;
+        prepared.target.warn_of_lock().await?;
         self.warn_without_readers(&prepared).await;
         Ok((prepared.target.spelled(), diff))
     }

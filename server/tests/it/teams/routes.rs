@@ -56,8 +56,15 @@ const CALLERS: [(&str, &[Action]); 13] = [
 /// Returns `None` for a route that is about no single artifact.
 fn action_of(method: &str, route: &str) -> Option<Action> {
     Some(match (method, route) {
-        ("GET", "/files/{id}" | "/files/{id}/diff" | "/files/{id}/entries" | "/files/{id}/receipts") => Download,
-        ("GET", "/names/{name}" | "/peers/{id}/files/{file_id}") => Download,
+        (
+            "GET",
+            "/files/{id}"
+            | "/files/{id}/diff"
+            | "/files/{id}/entries"
+            | "/files/{id}/receipts"
+            | "/names/{name}"
+            | "/peers/{id}/files/{file_id}",
+        ) => Download,
         ("GET", "/files/{id}/meta") => Read,
         ("GET", "/chunks/{name}" | "/checksums/{name}") => Publish,
         ("GET", "/shares/{id}") => Configure,

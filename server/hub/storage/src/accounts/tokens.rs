@@ -33,7 +33,7 @@ pub enum TokenError {
     Scope(#[from] FilterError),
     #[error(
         "the scope {0:?} would not reach the artifacts of {1}, because a limited token has none of its user's grants; \
-         leave out the scope, or create the token for {1}"
+         leave out the scope, or create a token for {1} whose scope omits `{1}/`"
     )]
     Granted(String, UserId),
     #[error("a token's description must be one line of at most {MAX_DESCRIPTION_BYTES} bytes")]
