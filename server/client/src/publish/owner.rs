@@ -78,7 +78,7 @@ impl Session {
         let Some((first, _)) = name.as_str().split_once('/') else { return Ok(()) };
         let me = self.client.me().await?;
 
-        // Only an admin can list the users.
+        // Only an admin can list the users, so for anyone else, any first segment may be one.
         let may_be_user = match me.role {
             UserRole::Admin if me.authenticated => self.client.users().await?.iter().any(|user| user.name == first),
             UserRole::Admin => me.user.as_deref() == Some(first),
@@ -108,7 +108,7 @@ impl Session {
         let deployed = deployed.filter(|it: &QualifiedName| it.name == *name).map(|it| it.to_string());
         let mut namesakes: BTreeSet<_> = deployed.collect();
 
-        // A user also sees the files that are merely shared with them.
+        // A file that is merely shared with the user does not count, because they could not publish it.
         let is_granted = |other: &String| me.grant_owners.iter().any(|owner| *other == format!("{owner}/{name}"));
         namesakes.extend(self.namesakes(name).await?.into_iter().filter(|other| is_admin || is_granted(other)));
 

@@ -52,7 +52,7 @@ impl Promotion {
         self.target.check_version()?;
         let diff = self.session().client.preview_promotion(&self.source.id, self.body(options)).await;
         let diff = diff.map_err(|error| self.explain(error))?;
-        self.target.warn_of_lock().await?;
+        self.target.warn_of_lock().await;
         Ok((self.target.spelled(), diff))
     }
 

@@ -153,7 +153,7 @@ impl Session {
         let prepared = self.prepare(request).await?;
         prepared.target.check_version()?;
         let (diff, _hash) = self.send(&prepared, Purpose::DryRun).await?;
-        prepared.target.warn_of_lock().await?;
+        prepared.target.warn_of_lock().await;
         self.warn_without_readers(&prepared).await;
         Ok((prepared.target.spelled(), diff))
     }

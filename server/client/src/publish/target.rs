@@ -54,11 +54,10 @@ impl Target {
     }
 
     /// A dry run works during a freeze, but must not suggest that the release would.
-    pub(super) async fn warn_of_lock(&self) -> Result<(), PublishError> {
-        if let Some(lock) = self.session.client.lock(&self.name).await? {
+    pub(super) async fn warn_of_lock(&self) {
+        if let Ok(Some(lock)) = self.session.client.once().lock(&self.name).await {
             warn!("{}; a release of other content needs --despite-lock", lock.sentence());
         }
-        Ok(())
     }
 
     /// Refuses a set before anything is sent. Returns the `OWNER/NAME` of each member.

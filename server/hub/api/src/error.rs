@@ -57,6 +57,7 @@ pub enum ApiError {
     /// A trusted proxy authenticated a user who has no account.
     #[error("{0} has no account on this server")]
     NoAccount(UserId),
+    /// The caller's role or read-only token rules out the route, whichever artifact the request is about.
     #[error("{0}")]
     NotAllowed(String),
     /// With the first part of the remedy.

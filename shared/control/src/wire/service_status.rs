@@ -21,7 +21,7 @@ pub struct ServiceStatus {
     pub facts: FleetFacts,
     /// The names that the caller may see, sorted.
     pub names: Vec<ServiceName>,
-    /// Whether it has other names too. Omitted if it has none.
+    /// Whether the service also has names that the caller may not see. Omitted if it has none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_hidden_names: bool,
     /// Whether the caller may restart it, which takes a right on one of its artifacts on every machine.

@@ -199,6 +199,8 @@ mod tests {
             ("cancel a running deploy", "guides/release"),
             ("where do I put API keys", "guides/secrets"),
             ("skip one server during deploy", "guides/machines"),
+            ("forget a machine", "reference/commands"),
+            ("stop new releases", "guides/lock"),
             ("add a user", "guides/team"),
             ("permission denied", "guides/team"),
             ("block deployments over the holidays", "guides/lock"),

@@ -66,7 +66,7 @@ pub(super) async fn take_over(
         ));
     }
 
-    // The commit checks the readers again, but a dry run has none.
+    // The commit repeats this check, but a dry run never reaches the commit.
     request.readers = state.store.readers(source.id.clone()).await?.map_or(Readers::Inherit, Readers::Within);
     let expected = state.store.expected_readers(name.clone(), latest, request.readers.clone()).await?;
     expected.map_err(|error| refuse(&error.to_string()))?;
