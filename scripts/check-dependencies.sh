@@ -6,4 +6,4 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . scripts/tools.sh
 
 have cargo-deny || install_cargo_deny
-cargo-deny --locked --workspace check --config .config/deny.toml "$@"
+cargo-deny --locked --workspace check "$@"

@@ -19,7 +19,7 @@ jobs:
       # The container's own files are on overlayfs, where a peer cannot tell that a file is open.
       volumes: ['/tmp']
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # .ci/run never asks rustup to download.
@@ -32,7 +32,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # The system's Bash, make and tools come before Homebrew's.

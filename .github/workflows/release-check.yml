@@ -23,7 +23,7 @@ jobs:
     env:
       CI: 'true'
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # Earlier releases are built from the history.
           fetch-depth: 0

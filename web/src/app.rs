@@ -1,5 +1,6 @@
 //! The application shell: navigation, header and current view. Opens the event stream.
 
+use dashboard::api::RestError;
 use dashboard::model::Model;
 use dashboard::model::headline::Headline;
 use dashboard::route::{RELEASES, ReleasesRoute, Tab};
@@ -13,25 +14,36 @@ use wasm_bindgen::JsCast;
 use wasm_bindgen::closure::Closure;
 use web_sys::{HtmlElement, ResizeObserver};
 
+use crate::components::action::ignore_double_clicks;
 use crate::components::lazy::{Later, Loader};
 use crate::components::navigation::Navigation;
-use crate::components::reactive::{effect, flag, memo};
+use crate::components::reactive::{effect, flag};
 use crate::findings::Findings;
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
 use crate::pages::live::{DemoControls, Live, ReleasePanel};
 use crate::pages::uploads::Uploads;
-use crate::refetch::is_connected_to_server;
 use crate::session::Session;
-use crate::user::Access;
-use crate::{lazy_modules, rest, server_url, tasks, user};
+use crate::{lazy_modules, rest, server_url, sign_in, user};
 
-/// The root component. Hidden views stay mounted so that they keep their state.
-#[component]
-pub fn App() -> impl IntoView {
+/// Asks the server who is signed in, and then mounts what that user may see.
+pub async fn start() {
+    let identity = match rest::fleet::identity().await {
+        Err(RestError::SignedOut) => return,
+        identity => identity.ok(),
+    };
+    mount_to_body(move || match identity {
+        Some(identity) if identity.role == UserRole::Monitor => sign_in::refusal(identity),
+        identity => dashboard(identity.as_ref()).into_any(),
+    });
+}
+
+/// Hidden views stay mounted so that they keep their state.
+fn dashboard(identity: Option<&IdentityOut>) -> impl IntoView + use<> {
     let session = Session::new()?;
+    sign_in::track(session, identity);
     session.connect();
-    track_identity(session);
+    ignore_double_clicks();
     let findings = Findings::track(session, || Box::pin(lazy_modules::requests()));
     choose_landing_page(session, findings);
     track_title(session, findings);
@@ -58,6 +70,7 @@ pub fn App() -> impl IntoView {
             class="page"
             class:old=flag(move || session.stale.get())
             class:watching=flag(move || session.model.with(Model::is_a_peers))
+            class:learning=flag(has_lessons)
             class:presented=flag(move || session.presents.get())
             class:no-admin=flag(|| !user::permissions().admin)
             class:no-experiments=flag(|| !user::may_experiment())
@@ -131,45 +144,6 @@ fn track_title(session: Session, findings: Findings) {
         };
         let separator = if problems.is_empty() { "" } else { " · " };
         document().set_title(&format!("{problems}{separator}{view} · Grapevine"));
-    });
-}
-
-/// Fetches the signed-in role after each connect, because accounts may have changed in the meantime.
-fn track_identity(session: Session) {
-    let is_connected = memo(move || is_connected_to_server(session));
-    effect(move || {
-        if !is_connected.get() {
-            return;
-        }
-        tasks::spawn(async move {
-            match rest::fleet::identity().await {
-                Ok(IdentityOut {
-                    user: name,
-                    role,
-                    reads_only,
-                    authenticated,
-                    no_experiments,
-                    cluster,
-                    scoped,
-                    demo,
-                    downloads,
-                    ..
-                }) => {
-                    user::set_access(Access { role, reads_only, scoped, no_experiments, demo, downloads });
-                    session.in_cluster.set(Some(cluster.is_some()));
-                    let account = if authenticated { name } else { None };
-                    session.account.set(account.as_deref().and_then(user::parse_user));
-                    // Only admins can act as another user.
-                    if let Some(own) = session.account.get_untracked()
-                        && (role != UserRole::Admin || scoped)
-                        && own != session.user.get_untracked()
-                    {
-                        session.switch_user(own);
-                    }
-                }
-                Err(error) => session.say(format!("Failed to load your role: {error}. Reload the page.")),
-            }
-        });
     });
 }
 

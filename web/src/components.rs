@@ -1,5 +1,6 @@
-//! Reusable components. They take signals and callbacks, and only [`rollout`] makes API requests.
+//! Reusable components. They take signals and callbacks, and only [`rollout`] chooses API requests.
 
+pub mod action;
 pub mod badge;
 pub(crate) mod checkbox;
 pub(crate) mod confirm;
@@ -10,6 +11,7 @@ pub mod lab_lanes;
 pub mod lazy;
 pub(crate) mod list_controls;
 pub mod navigation;
+pub(crate) mod number_field;
 pub mod peer_graph;
 pub mod peer_row;
 pub mod playback_screen;

@@ -15,6 +15,8 @@ pub mod refetch;
 pub mod rest;
 pub mod server_url;
 pub mod session;
+mod sign_in;
 pub mod socket;
+mod tab_storage;
 pub mod tasks;
 pub mod user;

@@ -1,8 +1,6 @@
-//! Mounts the dashboard.
-
-use web::app::App;
+//! Starts the dashboard.
 
 fn main() {
     console_error_panic_hook::set_once();
-    leptos::mount::mount_to_body(App);
+    wasm_bindgen_futures::spawn_local(web::app::start());
 }

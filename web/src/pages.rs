@@ -10,6 +10,7 @@ pub mod inspector;
 pub mod lessons;
 pub mod live;
 mod live_commands;
+mod local_peers;
 pub mod machines;
 pub mod network;
 pub(crate) mod publish;

@@ -63,7 +63,7 @@ pub async fn list_files(user: &UserId, path: &str) -> Result<FilePage, RestError
 pub async fn delete_file(user: &UserId, id: &str, version: Version, force: bool) -> Result<(), RestError> {
     let path = file_path(id) + if force { "?force=true" } else { "" };
     let request = ApiRequest::new("DELETE", &path, user).with_header("if-match", format!("\"{version}\""));
-    request.send().await.map(drop)
+    request.send().await.map(drop).map_err(|error| RestError::File(format!("Could not delete the file: {error}")))
 }
 
 /// Shares a file with `target`.
@@ -185,13 +185,6 @@ pub async fn cancel_lab(user: &UserId, id: &str) -> Result<(), RestError> {
 pub async fn peer_report(user: &UserId, peer: PeerId) -> Result<Option<PeerSaysOut>, RestError> {
     let detail: PeerDetailOut = get_json(&format!("/peers/{peer}"), user).await?;
     Ok(detail.says)
-}
-
-/// Checks the browser's credentials. Returns `false` only if the server responds with 401.
-pub async fn is_authenticated(user: &UserId) -> bool {
-    const UNAUTHORIZED: u16 = 401;
-    let response = ApiRequest::new("HEAD", "/files", user).send().await;
-    !matches!(response, Err(RestError::Refused { status: UNAUTHORIZED, .. }))
 }
 
 /// Posts to a repair endpoint, such as `/requeue` or `/recover`.

@@ -28,10 +28,12 @@ use web_sys::window;
 use crate::recent_frames::{RecentFrames, now_ms};
 use crate::socket::{self, Listener};
 use crate::tasks::{self, Task};
-use crate::{rest, server_url, user};
+use crate::{server_url, tab_storage, user};
 
 /// Session storage key for the stream format that last triggered a reload. Prevents reload loops.
 const RELOADED_KEY: &str = "grapevine.reloaded-for";
+/// Session storage key for the progress of the open lesson. Its value is empty once the panel has been closed.
+pub(crate) const LESSON_KEY: &str = "grapevine.lesson";
 /// Maximum number of cached file names, including those of deleted files.
 const NAME_LIMIT: usize = 2000;
 
@@ -87,6 +89,8 @@ pub struct Session {
     pub(crate) in_cluster: RwSignal<Option<bool>>,
     /// The authenticated user. `None` on a server without accounts.
     pub(crate) account: RwSignal<Option<UserId>>,
+    /// How many requests for the identity have succeeded in a row.
+    pub(crate) responses: RwSignal<u8>,
     /// The displayed files whose names have not been looked up yet.
     pub(crate) unnamed: StoredValue<BTreeSet<FileId>>,
     /// The names of files outside the user's file list. `None` if the server does not list the file.
@@ -116,6 +120,7 @@ impl Session {
             stale: Memo::new(move |_| connection.get().is_stale(age_s.get())),
             in_cluster: RwSignal::new(None),
             account: RwSignal::new(None),
+            responses: RwSignal::new(0),
             unnamed: StoredValue::default(),
             looked_up: RwSignal::new(SmallMap::new()),
             recent: StoredValue::default(),
@@ -123,7 +128,7 @@ impl Session {
             address: RwSignal::new(server_url::fragment()),
             chosen: RwSignal::default(),
             pointed: RwSignal::default(),
-            learns: RwSignal::new(false),
+            learns: RwSignal::new(tab_storage::get(LESSON_KEY).is_some_and(|saved| !saved.is_empty())),
             presents: RwSignal::new(false),
             notices: RwSignal::default(),
             hurry: StoredValue::new(false),
@@ -319,15 +324,6 @@ impl Session {
         });
     }
 
-    /// Reloads the page if the token is no longer valid, which redirects to the sign-in page.
-    fn reload_if_signed_out(self) {
-        tasks::spawn(async move {
-            if !rest::is_authenticated(&self.user.get_untracked()).await {
-                drop(window().map(|window| window.location().reload()));
-            }
-        });
-    }
-
     /// Notifies the model's subscribers on an animation frame, batching changes that arrive close together.
     fn notify_soon(self) {
         let RedrawThrottle { is_due: false, not_before_ms } = self.redraw.get_value() else { return };
@@ -355,9 +351,6 @@ impl Session {
 
 impl Listener for Session {
     fn connection(&self, state: Connection) {
-        if state == Connection::Reconnecting && user::is_signed_in() {
-            self.reload_if_signed_out();
-        }
         if self.connection.get_untracked() != state {
             self.connection.set(state);
         }
@@ -388,11 +381,9 @@ impl Listener for Session {
     }
 
     fn outdated(&self, found: u32) -> bool {
-        let Some(storage) = window().and_then(|window| window.session_storage().ok().flatten()) else { return false };
         let found = found.to_string();
-        let tried = storage.get_item(RELOADED_KEY).ok().flatten().is_some_and(|tried| tried == found);
-        let reload = || window()?.location().reload().ok();
-        !tried && storage.set_item(RELOADED_KEY, &found).is_ok() && reload().is_some()
+        let has_tried = tab_storage::get(RELOADED_KEY).is_some_and(|tried| tried == found);
+        !has_tried && tab_storage::set(RELOADED_KEY, &found) && location().reload().is_ok()
     }
 }
 

@@ -1,36 +1,43 @@
-//! The current user, persisted in the browser's local storage, and the signed-in role.
+//! The current user, persisted in the browser's local storage, and what the server lets this browser do.
 
 use std::str::FromStr;
 
 use dashboard::api::Permissions;
-use dashboard::format;
 use leptos::prelude::{ArcRwSignal, Get, Set};
 use shared::ids::UserId;
 use shared::wire::accounts::UserRole;
+use shared::wire::identity::IdentityOut;
 use web_sys::Storage;
 
 const USER_KEY: &str = "grapevine.user";
-/// Local storage key set by the sign-in page. Its presence means that the server requires tokens.
-const SIGNED_IN_KEY: &str = "grapevine.signed-in";
 const DEFAULT_USER: &str = "alice";
-const CURL_TOKEN: &str = "-H \"Authorization: Bearer $GRAPEVINE_TOKEN\" ";
 
 #[derive(Clone, Copy)]
 #[expect(clippy::struct_excessive_bools, reason = "independent properties of `GET /me`")]
-pub(crate) struct Access {
-    pub(crate) role: UserRole,
-    pub(crate) reads_only: bool,
+struct Access {
+    role: UserRole,
+    reads_only: bool,
     /// Whether the token is limited to some names.
-    pub(crate) scoped: bool,
-    pub(crate) no_experiments: bool,
-    pub(crate) demo: bool,
-    pub(crate) downloads: bool,
+    scoped: bool,
+    authenticated: bool,
+    session: bool,
+    no_experiments: bool,
+    demo: bool,
+    downloads: bool,
 }
 
 thread_local! {
-    /// A signed-in browser offers no actions until the server responds.
-    static ACCESS: ArcRwSignal<Access> =
-        ArcRwSignal::new(Access { role: UserRole::Admin, reads_only: is_signed_in(), scoped: false, no_experiments: false, demo: false, downloads: false });
+    /// The dashboard offers no actions until the server has responded.
+    static ACCESS: ArcRwSignal<Access> = ArcRwSignal::new(Access {
+        role: UserRole::User,
+        reads_only: true,
+        scoped: false,
+        authenticated: false,
+        session: false,
+        no_experiments: false,
+        demo: false,
+        downloads: false,
+    });
 }
 
 /// Returns the signed-in role, or `Admin` on a server without accounts. Reactive.
@@ -70,16 +77,22 @@ pub(crate) fn has_downloads() -> bool {
     ACCESS.with(Get::get).downloads
 }
 
-pub(crate) fn set_access(access: Access) {
-    ACCESS.with(|current| current.set(access));
+/// Returns whether the server has accounts. Reactive.
+pub(crate) fn needs_token() -> bool {
+    ACCESS.with(Get::get).authenticated
 }
 
-/// Adds the token option to a curl command that lacks it, if the server requires tokens.
-pub(crate) fn with_token(command: String) -> String {
-    match command.strip_prefix("curl ") {
-        Some(options) if is_signed_in() && !options.contains(CURL_TOKEN) => format!("curl {CURL_TOKEN}{options}"),
-        _ => command,
-    }
+/// Returns whether the browser has signed in with a token. Reactive.
+pub(crate) fn has_session() -> bool {
+    ACCESS.with(Get::get).session
+}
+
+pub(crate) fn set_access(
+    &IdentityOut { role, reads_only, scoped, authenticated, session, no_experiments, demo, downloads, .. }: &IdentityOut,
+) {
+    ACCESS.with(|current| {
+        current.set(Access { role, reads_only, scoped, authenticated, session, no_experiments, demo, downloads })
+    });
 }
 
 /// Returns the saved user, or else the default. Returns `None` only if the default name is invalid.
@@ -95,18 +108,6 @@ pub fn remember(user: &UserId) {
     {
         leptos::logging::warn!("failed to save the user name: {error:?}");
     }
-}
-
-/// Returns the curl options that authenticate as `user`.
-pub fn curl_auth(user: &UserId) -> String {
-    let name = format::quoted(&format!("X-User-Id: {user}"));
-    let token = if is_signed_in() { CURL_TOKEN } else { "" };
-    format!("{token}-H {name}")
-}
-
-/// Whether this browser has signed in with a token.
-pub fn is_signed_in() -> bool {
-    storage().and_then(|storage| storage.get_item(SIGNED_IN_KEY).ok().flatten()).is_some()
 }
 
 /// Parses a user name. Returns `None` if it is invalid or cannot be sent in an HTTP header.

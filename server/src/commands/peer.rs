@@ -234,5 +234,5 @@ fn start_dashboard(
     let routes = peer_ui::router(state, config, DASHBOARD);
     listener::start(listener, routes, Limits::default(), None, tasks);
     info!("{}", Line::Ready(Some(("http", address))));
-    Ok(observers.and(Arc::new(EventPublisher::new(hub))).and(known))
+    Ok(observers.and(Arc::new(EventPublisher::new(hub, None))).and(known))
 }

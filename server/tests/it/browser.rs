@@ -1,13 +1,16 @@
 //! End-to-end tests of the dashboard in a real browser.
 
 mod broker;
+mod clicks;
 mod cross_origin;
 mod demo;
 pub(crate) mod directories;
 mod faults;
 mod file_list;
 mod file_page;
+mod gone;
 mod guards;
+mod laptop;
 mod lessons;
 mod live;
 mod machines;
@@ -23,7 +26,9 @@ mod publishing;
 mod readme;
 mod releases;
 mod search;
+mod sentences;
 mod services;
+mod sessions;
 mod teams;
 
 use std::io::Write;

@@ -56,7 +56,7 @@ impl Overlay {
     }
 
     fn observers(&self) -> Observers {
-        Observers::default().and(Arc::new(EventPublisher::new(self.hub.clone())))
+        Observers::default().and(Arc::new(EventPublisher::new(self.hub.clone(), None)))
     }
 
     /// Waits until the overview satisfies `holds`.

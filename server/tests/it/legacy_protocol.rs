@@ -188,7 +188,7 @@ impl Overlay {
     async fn peer(&self, contacts: &[SocketAddr], config: PeerConfig) -> PeerHandle {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = PeerConfig { contacts: contacts.iter().map(|contact| (*contact).into()).collect(), ..config };
-        let observers = Observers::default().and(Arc::new(EventPublisher::new(self.hub.clone())));
+        let observers = Observers::default().and(Arc::new(EventPublisher::new(self.hub.clone(), None)));
         peer::spawn(listener, config, StatusConfig::default(), observers, &[], &self.tasks).await.unwrap()
     }
 

@@ -1,5 +1,5 @@
 //! A peer's zone and a summary of the names that it downloads, as a tag in the version of its census record.
-//! It only decides whom a peer dials first, and grants nothing.
+//! It decides whom a peer dials first and whom a server expects to report, and grants nothing.
 
 use crate::wire::labels::Labels;
 use crate::wire::status::{NameKey, SERVER_SUFFIX};
@@ -13,6 +13,8 @@ const AFFIXES: u8 = 2;
 const OPAQUE: u8 = 4;
 /// The peer has a bandwidth limit.
 const LIMITED: u8 = 8;
+/// The peer runs in a server's process.
+const HOSTED: u8 = 16;
 const AFFIX_LENGTHS: [usize; 6] = [1, 2, 4, 8, 16, 32];
 /// Hexadecimal digits of the zone and the flags. The filter follows, without leading zeros.
 const HEAD_DIGITS: usize = 8;
@@ -71,6 +73,14 @@ impl Advert {
 
     pub(crate) fn is_limited(&self) -> bool {
         self.flags & LIMITED != 0
+    }
+
+    pub fn set_hosted(&mut self) {
+        self.flags |= HOSTED;
+    }
+
+    pub fn is_hosted(&self) -> bool {
+        self.flags & HOSTED != 0
     }
 
     /// Returns the version for a census record.

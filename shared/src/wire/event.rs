@@ -267,7 +267,7 @@ pub enum Event {
     },
     /// One variant of the lab's race condition experiment finished.
     LabRace { run: String, result: RaceOut },
-    /// A concurrency lab run finished.
+    /// A concurrency lab run finished, or was stopped.
     LabFinished { run: String },
     /// A machine was added to the roster, or its entry changed.
     MachineChanged {

@@ -158,11 +158,19 @@ impl FileView {
         }
     }
 
-    /// Restores the timestamps recorded for the same version before the server restarted.
-    pub(super) fn restore_history(&mut self, previous: &Self) {
+    /// Restores the timestamps recorded for the same version before the server restarted, and what the remote machines had
+    /// received. They do not report that again.
+    pub(super) fn restore_history(&mut self, previous: &Self, is_remote: impl Fn(&PeerId) -> bool) {
         if previous.version != self.version || self.stored_ms.is_some() {
             return;
         }
+        for (peer, held) in previous.holders.iter().filter(|(peer, _)| is_remote(peer)) {
+            self.record_version(*peer, held.version, held.since_ms);
+        }
+        for (peer, copy) in previous.copies.iter().filter(|(peer, _)| is_remote(peer) && previous.is_whole_at(peer)) {
+            self.record_progress(*peer, copy.clone());
+        }
+
         for (peer, held) in &mut self.holders {
             held.since_ms = held.since_ms.or(previous.holders.get(peer).and_then(|before| before.since_ms));
         }

@@ -20,6 +20,9 @@ pub struct IdentityOut {
     pub reads_only: bool,
     /// Whether a token or a trusted proxy authenticated the caller.
     pub authenticated: bool,
+    /// Whether the caller has signed in at `/signin`, and can therefore sign out. Omitted if it has not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub session: bool,
     /// Whether the server runs with `--no-experiments`.
     #[serde(default)]
     pub no_experiments: bool,

@@ -122,6 +122,9 @@ pub struct LabRunOut {
     pub id: String,
     /// The run's status.
     pub state: LabState,
+    /// Whether a request has ended the run early.
+    #[serde(default)]
+    pub stopped: bool,
     /// The run's parameters.
     pub config: LabConfig,
     /// The threads' output, in chronological order.

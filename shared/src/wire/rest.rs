@@ -56,7 +56,9 @@ pub enum FileOrder {
     /// Most recently created first.
     #[default]
     Newest,
-    /// By name, ignoring ASCII case.
+    /// Most recently created or replaced first.
+    Updated,
+    /// By name, ignoring case and accents.
     Name,
     /// Largest first.
     Largest,

@@ -11,7 +11,9 @@ pub const AGAIN: &str = "Publish again what a rollback has withdrawn";
 /// The deletion prompt's label for `rm --force`.
 pub const FORCE: &str = "Delete although machines deploy it";
 const DEPLOYED: &str = "urn:grapevine:problem:deployed";
+const VERSION_MISMATCH: &str = "urn:grapevine:problem:version-mismatch";
 const WITHDRAWN: &str = "urn:grapevine:problem:withdrawn";
+const UNAUTHORIZED: u16 = 401;
 
 /// Error from a REST request or the browser operation around it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,6 +25,9 @@ pub enum RestError {
         /// The server's error message.
         detail: String,
     },
+    /// The server has accounts, and the browser no valid session.
+    #[error("you are signed out")]
+    SignedOut,
     #[error("cannot reach the server")]
     Unreachable,
     #[error("invalid response from the server: {0}")]
@@ -65,7 +70,9 @@ impl Permissions {
 /// Converts an HTTP error response to a [`RestError`], using the body's problem detail if it has one.
 pub fn response_error(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
+        Ok(_) if status == UNAUTHORIZED => return RestError::SignedOut,
         Ok(Problem { kind, detail, .. }) => match kind.as_str() {
+            VERSION_MISMATCH => "someone has stored a newer version in the meantime; look at that first".to_owned(),
             WITHDRAWN => format!("{detail}. In the dashboard, select \"{AGAIN}\""),
             DEPLOYED => format!("{detail}. In the dashboard, select \"{FORCE}\""),
             _ => detail,

@@ -16,13 +16,15 @@ use crate::route::Tab;
 #[derive(Debug, Clone, Copy)]
 pub struct Lesson {
     pub name: &'static str,
+    /// Whether it injects faults or runs the lab. The others only upload.
+    pub needs_admin: bool,
     pub steps: &'static [Step],
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
-    /// Instruction shown to the user.
-    pub words: &'static str,
+    /// Returns the instruction, which names only buttons that the page has.
+    words: fn(&LessonContext<'_>, &Overview) -> &'static str,
     /// The dashboard tab on which the step is performed.
     pub place: Tab,
     is_done: fn(&LessonContext<'_>, &Overview, u64) -> bool,
@@ -34,6 +36,8 @@ pub struct LessonContext<'a> {
     pub model: &'a Model,
     /// Whether the graph shows a file's propagation rings.
     pub has_rings: bool,
+    /// Whether the user has the buttons that change local peers.
+    pub may_experiment: bool,
 }
 
 /// The user's progress through a lesson.
@@ -42,7 +46,7 @@ pub struct Progress {
     /// Number of completed steps.
     pub done: usize,
     /// Start of the current step, in Unix milliseconds on the server's clock.
-    since_ms: u64,
+    pub since_ms: u64,
 }
 
 /// Time allowed for an update to reach every peer in a healthy overlay. The slowest observed took about a second.
@@ -50,21 +54,29 @@ const PROPAGATION_TIMEOUT_MS: u64 = 1500;
 
 /// Maximum number of peers that a hint names.
 const MAX_NAMES: usize = 5;
+/// The graph offers Ripple and Hops only once the server has stored a file.
+const UPLOAD_FIRST: &str = "First upload a file: drop it anywhere on the page.";
 const KILL_LESSON: &str = "Kill the first-hop peer";
 const PARTITION_LESSON: &str = "Partition and heal";
 
 pub const LESSONS: [Lesson; 5] = [
     Lesson {
         name: "Updates spread by gossip",
+        needs_admin: false,
         steps: &[
             Step {
-                words: "Upload a file: drop it anywhere on the page.",
+                words: |_, _| "Upload a file: drop it anywhere on the page.",
                 place: Tab::Live,
                 is_done: |_, known, since_ms| latest_upload(known, since_ms).is_some(),
             },
             Step {
-                words: "Press Ripple. The update starts at this server (the large square) and passes from peer to \
-                 peer. Peers further from the centre received it later. Wait until every peer has it.",
+                words: |seen, _| match seen.model.latest_file() {
+                    Some(_) => {
+                        "Press Ripple. The update starts at this server (the large square) and passes from peer to \
+                     peer. Peers further from the centre received it later. Wait until every peer has it."
+                    }
+                    None => UPLOAD_FIRST,
+                },
                 place: Tab::Live,
                 is_done: |seen, known, _| {
                     seen.has_rings && latest_upload(known, 0).is_some_and(|view| is_everywhere(known, view))
@@ -74,10 +86,20 @@ pub const LESSONS: [Lesson; 5] = [
     },
     Lesson {
         name: KILL_LESSON,
+        needs_admin: false,
         steps: &[
             Step {
-                words: "Press Hops, then kill a peer on the first ring, which received the update first. Press Kill for \
-                 a local peer, or run kill -9 on a machine's grapevine peer process.",
+                words: |seen, known| match seen.model.latest_file() {
+                    Some(_) if seen.may_experiment && known.running() > 0 => {
+                        "Press Hops, and find a peer on the first \
+                     ring, which received the update first. Press Kill in its row, or run kill -9 on its process."
+                    }
+                    Some(_) => {
+                        "Press Hops, and find a machine on the first ring, which received the update first. Run \
+                     kill -9 on its grapevine peer process."
+                    }
+                    None => UPLOAD_FIRST,
+                },
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(known, since_ms, |event| {
@@ -86,15 +108,23 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Upload another file. The remaining peers route the update around the killed peer.",
+                words: |_, _| "Upload another file. The remaining peers route the update around the killed peer.",
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     latest_upload(known, since_ms).is_some_and(|view| behind(known, view) == Some(0))
                 },
             },
             Step {
-                words: "Press Rejoin on the killed peer, or start its process again. It compares catalogues with its \
-                 neighbours and fetches the updates it missed.",
+                words: |seen, known| match count(known, PeerState::Killed) {
+                    1.. if seen.may_experiment => {
+                        "Press Rejoin on the killed peer. It compares catalogues with its \
+                     neighbours and fetches the updates it missed."
+                    }
+                    _ => {
+                        "Start the killed peer again. It compares catalogues with its neighbours and fetches the \
+                     updates it missed."
+                    }
+                },
                 place: Tab::Live,
                 is_done: |_, known, _| {
                     count(known, PeerState::Killed) == 0
@@ -105,9 +135,13 @@ pub const LESSONS: [Lesson; 5] = [
     },
     Lesson {
         name: PARTITION_LESSON,
+        needs_admin: true,
         steps: &[
             Step {
-                words: "Select two local peers (tick them in the list or Shift-click them) and press Isolate.",
+                words: |_, known| match known.running() {
+                    2.. => "Select two local peers (tick them in the list or Shift-click them) and press Isolate.",
+                    _ => "Wait until two local peers are running.",
+                },
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     has_happened(known, since_ms, |event| match event {
@@ -117,7 +151,7 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Upload a file. Only one side receives it. Links across the partition time out.",
+                words: |_, _| "Upload a file. Only one side receives it. Links across the partition time out.",
                 place: Tab::Live,
                 is_done: |_, known, since_ms| {
                     let parted = |view: &FileView| {
@@ -129,7 +163,10 @@ pub const LESSONS: [Lesson; 5] = [
                 },
             },
             Step {
-                words: "Press Heal. The peers reconnect and their catalogues converge.",
+                words: |_, known| match known.faults.len() {
+                    0 => "With the partition healed, the peers reconnect and their catalogues converge.",
+                    _ => "Press Heal. The peers reconnect and their catalogues converge.",
+                },
                 place: Tab::Live,
                 is_done: |_, known, _| {
                     known.faults.is_empty() && latest_upload(known, 0).is_some_and(|view| is_everywhere(known, view))
@@ -139,20 +176,23 @@ pub const LESSONS: [Lesson; 5] = [
     },
     Lesson {
         name: "Upload during a broker outage (needs RabbitMQ)",
+        needs_admin: false,
         steps: &[
             Step {
-                words: "Start the server with RabbitMQ (grapevine serve --amqp-url URL), then stop the broker: \
-                 rabbitmqctl stop_app.",
+                words: |_, _| {
+                    "Start the server with RabbitMQ (grapevine serve --amqp-url URL), then stop the broker: \
+                 rabbitmqctl stop_app."
+                },
                 place: Tab::Live,
                 is_done: |_, known, _| matches!(known.broker, Some(PartState::Down { .. })),
             },
             Step {
-                words: "Upload a file. The server stores it and keeps the update in its outbox.",
+                words: |_, _| "Upload a file. The server stores it and keeps the update in its outbox.",
                 place: Tab::Live,
                 is_done: |seen, _, _| seen.model.outbox().is_some_and(|outbox| outbox.waiting > 0),
             },
             Step {
-                words: "Restart the broker: rabbitmqctl start_app. The queued update reaches the peers.",
+                words: |_, _| "Restart the broker: rabbitmqctl start_app. The queued update reaches the peers.",
                 place: Tab::Live,
                 is_done: |seen, known, _| {
                     let is_empty = seen.model.outbox().is_some_and(|outbox| outbox.waiting == 0);
@@ -163,17 +203,20 @@ pub const LESSONS: [Lesson; 5] = [
     },
     Lesson {
         name: "A race condition and its fixes",
+        needs_admin: true,
         steps: &[
             Step {
-                words: "Run the lab. Threads increment a shared counter; with a separate load and store, some \
-                 increments are lost.",
+                words: |_, _| {
+                    "Run the lab. Threads increment a shared counter; with a separate load and store, some \
+                 increments are lost."
+                },
                 place: Tab::Lab,
                 is_done: |seen, _, since_ms| {
                     seen.model.lab().began_ms > since_ms && seen.model.lab().race.iter().any(|race| race.lost > 0)
                 },
             },
             Step {
-                words: "Wait for the other methods, which lose no increments. The steps below show why.",
+                words: |_, _| "Wait for the other methods, which lose no increments. The steps below show why.",
                 place: Tab::Lab,
                 is_done: |seen, _, _| {
                     let lab = seen.model.lab();
@@ -183,6 +226,13 @@ pub const LESSONS: [Lesson; 5] = [
         ],
     },
 ];
+
+impl Step {
+    /// Returns the instruction, which is empty before the first snapshot.
+    pub fn words(&self, context: &LessonContext<'_>) -> &'static str {
+        context.model.overview().map_or("", |overview| (self.words)(context, overview))
+    }
+}
 
 impl Progress {
     /// Advances to the next step if the current one is complete. Completed steps are never undone.
@@ -309,7 +359,7 @@ mod tests {
         }
 
         fn context(&self) -> LessonContext<'_> {
-            LessonContext { model: &self.0, has_rings: true }
+            LessonContext { model: &self.0, has_rings: true, may_experiment: true }
         }
 
         fn upload(&mut self, name: &str) -> FileId {
@@ -390,7 +440,8 @@ mod tests {
     fn kill_lesson_follows_separate_processes() {
         let (lesson, mut fleet, mut progress) = (&LESSONS[1], Fleet::of(2), Progress::default());
         let mut advance = |fleet: &Fleet| {
-            progress = progress.go_on(lesson, &LessonContext { model: &fleet.model, has_rings: true });
+            progress =
+                progress.go_on(lesson, &LessonContext { model: &fleet.model, has_rings: true, may_experiment: true });
             progress
         };
         fleet.upload("first");

@@ -70,7 +70,13 @@ impl SimulationParams {
     /// Returns the equivalent `grapevine simulate` command.
     pub fn command(self) -> String {
         let Self { scenario, peers, seed } = self;
-        format!("grapevine simulate --scenario {scenario} --peers {peers} --seed {seed}")
+        let peers = if self.has_peer_count() { format!(" --peers {peers}") } else { String::new() };
+        format!("grapevine simulate --scenario {scenario}{peers} --seed {seed}")
+    }
+
+    /// Returns whether `peers` applies. Otherwise the seed chooses their number.
+    pub fn has_peer_count(self) -> bool {
+        self.scenario != ScenarioName::Chaos
     }
 }
 
@@ -137,6 +143,11 @@ impl Simulation {
             is_healed: false,
             outcome: None,
         }
+    }
+
+    /// Returns the number of peers once all have joined.
+    pub fn peers(&self) -> usize {
+        self.hosts
     }
 
     /// Returns the results, or `None` until the run finishes.

@@ -29,6 +29,10 @@ pub fn graph(model: &Model, ripple: Option<&Ripple>) -> Graph {
         let status = match traced {
             // A remote peer outside the roster does not report its progress.
             Some(_) if view.state == PeerState::Remote && view.machine.is_none() => Status::Unknown,
+            // Since a restart, the event stream no longer says whether this machine has caught up.
+            Some((_, file)) if view.state == PeerState::Remote && is_unfollowed(file) && !file.is_whole_at(peer) => {
+                Status::Unknown
+            }
             Some((wave, file)) => {
                 let held_percent = wave.told.get(peer).map(|progress| progress.held_percent);
                 on_map.traced(held_percent, file.failures.contains(peer))
@@ -41,6 +45,10 @@ pub fn graph(model: &Model, ripple: Option<&Ripple>) -> Graph {
     // The server's own bridge submits to the server's own peer.
     let origin = overview.peers.iter().find(|(_, view)| view.state == PeerState::Origin && overview.bridge.is_some());
     Graph { topology, statuses, last_entry: origin.map(|(peer, _)| *peer).or_else(|| last_entry(model)) }
+}
+
+fn is_unfollowed(file: &FileView) -> bool {
+    file.rollout.is_none() && file.forwarded_ms.is_some()
 }
 
 /// Returns the entry peer of the newest trace that has one, if that peer is still running.
@@ -201,7 +209,7 @@ mod tests {
     use shared::wire::event::{Audience, Entry, Event};
     use shared::wire::fleet::{MachineState, MachineView, RolloutCounts};
     use shared::wire::queue::ChangeKind;
-    use shared::wire::stream::StreamFrame;
+    use shared::wire::stream::{FLEET_VERSION, StreamFrame};
 
     use super::*;
 
@@ -292,6 +300,22 @@ mod tests {
         let dropped = Event::RolloutChanged { file: ripple.file.clone(), version: V1, counts: None };
         let events = [machine(1, |_| ())].into_iter().chain(upload("old")).chain(upload("new")).chain([dropped]);
         assert_eq!(topology(&model_after(events), Some(&ripple)).wave, None);
+    }
+
+    #[test]
+    fn ripple_shows_no_machine_as_pending_after_a_restart() {
+        let ripple = Ripple { is_by_hops: false, ..ripple_of("f") };
+        let machines = || [machine(1, |_| ()), machine(2, |_| ())].into_iter();
+        let entry = ([10, 0, 0, 1], 9001).into();
+        let forwarded = Event::FileForwarded { file: ripple.file.clone(), version: V1, entry, owner: None };
+        let mut model = model_after(machines().chain(upload("f")).chain([forwarded]));
+        assert_eq!(statuses(&graph(&model, Some(&ripple))), ["has the file", "pending"]);
+
+        // The new process knows the file only from the catalogue of a local peer.
+        let mut overview = Box::new(model_after(machines()).overview().unwrap().clone());
+        overview.load_catalogue(id(9), [(ripple.file.clone(), V1)]);
+        model.apply(StreamFrame::Snapshot { format: FLEET_VERSION, began_ms: 77, missed: 0, overview }, true).unwrap();
+        assert_eq!(statuses(&graph(&model, Some(&ripple))), ["has the file", "unknown"]);
     }
 
     #[test]

@@ -10,17 +10,18 @@ use leptos::html::{Button, Div, Input};
 use leptos::prelude::*;
 use shared::ids::UserId;
 use shared::wire::directory;
-use shared::wire::rest::FileOut;
+use shared::wire::rest::{FileOut, ShareIn};
 use web_sys::File;
 
 use crate::components::checkbox::checkbox;
 use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{Part, click, flag, memo, part, text};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::{Command, Curl, as_user};
 use crate::components::upload::picker::collect;
 use crate::refetch::Fetched;
-use crate::user::{curl_auth, permissions};
+use crate::rest;
+use crate::user::permissions;
 
 #[derive(Debug, Clone, Copy)]
 pub struct FileActions {
@@ -112,13 +113,12 @@ fn menu(file: Signal<FileOut>, id: String, opener: NodeRef<Button>, buttons: imp
 pub fn action_controls(
     file: Signal<FileOut>,
     user: Signal<UserId>,
-    api: String,
     actions: FileActions,
     menu: NodeRef<Button>,
 ) -> (impl IntoView, impl Fn() -> Option<AnyView> + 'static) {
     let (buttons, expanded) = controls(file, user, actions, menu);
-    let lines = Signal::derive(move || curl_lines(&api, &user.get(), &file.get()));
-    (view! { {buttons}<Curl lines=lines /> }, expanded)
+    let commands = Signal::derive(move || commands(&user.get(), &file.get()));
+    (view! { {buttons}<Curl commands=commands /> }, expanded)
 }
 
 fn controls(
@@ -133,7 +133,7 @@ fn controls(
     let toggles = Toggles { share: NodeRef::new(), delete: NodeRef::new(), menu };
     let expanded = move || match panel.get()? {
         Panel::Share => Some(share_panel(file, panel, toggles, actions).into_any()),
-        Panel::Delete => Some(delete_panel(file, panel, toggles, actions).into_any()),
+        Panel::Delete => Some(delete_panel(file, user, panel, toggles, actions).into_any()),
     };
     (view! { <Buttons file=file is_writable=is_writable panel=panel toggles=toggles actions=actions /> }, expanded)
 }
@@ -290,6 +290,7 @@ fn share_panel(
 
 fn delete_panel(
     file: Signal<FileOut>,
+    user: Signal<UserId>,
     panel: RwSignal<Option<Panel>>,
     toggles: Toggles,
     actions: FileActions,
@@ -308,6 +309,11 @@ fn delete_panel(
         actions.delete.run((target_file.get_value(), force.get_untracked()));
         close();
     };
+    let command = Signal::derive(move || {
+        let file = target_file.get_value();
+        let path = rest::file_path(&file.id) + if force.get() { "?force=true" } else { "" };
+        vec![Command::curl("Delete the file", &format!("-X DELETE {}", if_unchanged(&user.get(), &file)), &path)]
+    });
     view! {
         <div class="inline" role="group" aria-label="Confirm">
             <span data-testid="file-delete-prompt">
@@ -326,6 +332,7 @@ fn delete_panel(
                 "Delete"
             </button>
             <button type="button" class="quiet" node_ref=keep on:click=click(move |_| close())>"Keep"</button>
+            <Curl commands=command />
         </div>
     }
 }
@@ -348,27 +355,35 @@ pub(crate) fn local_time(timestamp: &str) -> String {
     format!("{year}-{month:02}-{day:02} {:02}:{:02}", at.get_hours(), at.get_minutes())
 }
 
-fn curl_lines(api: &str, user: &UserId, file: &FileOut) -> Vec<String> {
-    let auth = curl_auth(user);
-    let (id, version) = (&file.id, file.version);
-    let name = format::quoted(&file.filename);
-    let mut lines = vec![
-        format!("curl {auth} -o {name} {api}/files/{id}"),
-        format!("curl {auth} -o {name} {api}/peers/PEER/files/{id}"),
-        format!("curl {auth} {api}/files/{id}/trace"),
+/// Returns the name under which a download is saved.
+pub(crate) fn local_name(file: &FileOut) -> String {
+    let name = file.filename.rsplit('/').next().unwrap_or_default();
+    if is_directory(file) { format!("{name}.tar") } else { name.to_owned() }
+}
+
+/// Returns the curl options for a change that must not replace a newer version.
+fn if_unchanged(user: &UserId, file: &FileOut) -> String {
+    format!("{} -H 'If-Match: \"{}\"'", as_user(user), file.version)
+}
+
+fn commands(user: &UserId, file: &FileOut) -> Vec<Command> {
+    let path = rest::file_path(&file.id);
+    let mut commands = vec![
+        Command::download("Download the latest version", &as_user(user), &path, &local_name(file)),
+        Command::curl("Show its way to the machines", &as_user(user), &format!("{path}/trace")),
     ];
-    if may_change(user, file) {
+    if !may_change(user, file) {
+        return commands;
+    }
+
+    if !is_directory(file) {
         let escaped = file.filename.replace('\\', "\\\\").replace('"', "\\\"");
         let field = format::quoted(&format!("uploaded=@FILE;filename=\"{escaped}\""));
-        let if_match = format!("-H 'If-Match: \"{version}\"'");
-        if !is_directory(file) {
-            lines.push(format!("curl -X PUT {auth} {if_match} -F {field} {api}/files/{id}"));
-        }
-        lines.push(format!(
-            "curl {auth} -H 'Content-Type: application/json' -d '{{\"target_user_id\":\"bob\"}}' {api}/shares/{id}"
-        ));
-        lines.push(format!("curl -X DELETE {auth} {api}/shares/{id}/bob"));
-        lines.push(format!("curl -X DELETE {auth} {if_match} {api}/files/{id}"));
+        let options = format!("-X PUT {} -F {field}", if_unchanged(user, file));
+        commands.push(Command::curl("Upload the next version. Replace FILE with its path.", &options, &path));
     }
-    lines
+    let share = ShareIn { target_user_id: "USER".to_owned() };
+    let label = "Share the file. Replace USER with the recipient's name.";
+    commands.push(Command::post(label, &as_user(user), &share, &format!("/shares/{}", file.id)));
+    commands
 }

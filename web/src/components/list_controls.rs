@@ -46,6 +46,7 @@ pub(crate) fn show_more(limit: RwSignal<usize>, total: Memo<usize>) -> AnyView {
             <span class="muted">{text(move || format!("Showing {} of {}", limit.get(), total.get()))}</span>
             <button
                 type="button"
+                data-repeats
                 hidden=flag(move || limit.get().ge(&MAX_ROWS))
                 on:click=click(move |_| limit.update(|limit| *limit += PAGE_ROWS))
             >

@@ -1,6 +1,5 @@
 //! A row of the peer table.
 
-use leptos::callback::{Callable, Callback};
 use leptos::html::Td;
 use leptos::prelude::*;
 use shared::ids::PeerId;
@@ -9,18 +8,7 @@ use shared::wire::event::PeerState;
 use crate::components::focus;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::peer_graph::selection::choose;
-use crate::components::reactive::{Part, Text, click, part, text};
-
-#[derive(Debug, Clone, Copy)]
-pub struct PeerActions {
-    /// Shuts the peer down gracefully.
-    pub leave: Callback<PeerId>,
-    /// Stops the peer without notifying its neighbours.
-    pub kill: Callback<PeerId>,
-    pub rejoin: Callback<PeerId>,
-    /// Whether actions are disabled because the server is unreachable.
-    pub off: Signal<bool>,
-}
+use crate::components::reactive::{Part, Text, click};
 
 #[component]
 pub fn PeerTableRow(
@@ -33,10 +21,11 @@ pub fn PeerTableRow(
     /// The peer's name and state, and what it runs.
     facts: Part,
     chosen: SelectedPeers,
-    actions: PeerActions,
+    /// The actions that its state allows.
+    buttons: Part,
 ) -> impl IntoView {
     let cell = NodeRef::<Td>::new();
-    let buttons = buttons(peer, state, actions, refocus_after_press(cell, state));
+    let pressed = refocus_after_press(cell, state);
     view! {
         <tr id=peer.to_string() data-testid="peer-row" data-state=state_name>
             <td>
@@ -52,7 +41,7 @@ pub fn PeerTableRow(
                 />
             </td>
             <td class="wide" title=peer.to_string()>{facts}</td>
-            <td class="actions" node_ref=cell>{buttons}</td>
+            <td class="actions" node_ref=cell on:click=click(move |_| pressed.set_value(true))>{buttons}</td>
         </tr>
     }
 }
@@ -70,50 +59,4 @@ fn refocus_after_press(cell: NodeRef<Td>, state: Memo<PeerState>) -> StoredValue
         now
     });
     pressed
-}
-
-fn buttons(peer: PeerId, state: Memo<PeerState>, actions: PeerActions, pressed: StoredValue<bool>) -> impl IntoView {
-    let button = move |label: &'static str, testid: &'static str, action: Callback<PeerId>| {
-        let press = move |_| {
-            pressed.set_value(true);
-            action.run(peer);
-        };
-        view! {
-            <button
-                type="button"
-                class="quiet experiment"
-                data-testid=testid
-                aria-disabled=text(move || actions.off.get().to_string())
-                on:click=click(press)
-            >
-                {label}
-            </button>
-        }
-    };
-    part(move || {
-        Some(match state.get() {
-            PeerState::Up | PeerState::Frozen | PeerState::StandsBy => {
-                let (leave, kill) = (actions.leave, actions.kill);
-                (button("Leave", "peer-leave", leave), button("Kill", "peer-kill", kill)).into_any()
-            }
-            PeerState::Left | PeerState::Killed => button("Rejoin", "peer-rejoin", actions.rejoin).into_any(),
-            PeerState::Origin | PeerState::Remote | PeerState::Unknown => return None,
-        })
-    })
-}
-
-/// Returns the commands for the actions that a peer in `state` allows.
-pub(crate) fn curl_lines(api: &str, peer: PeerId, state: PeerState) -> Vec<String> {
-    let act = |action: &str| {
-        format!("curl -H 'Content-Type: application/json' -d '{{\"action\":\"{action}\"}}' {api}/peers/{peer}/actions")
-    };
-    match state {
-        PeerState::Up | PeerState::Frozen | PeerState::StandsBy => {
-            vec![format!("curl -X DELETE {api}/peers/{peer}"), act("kill")]
-        }
-        PeerState::Left | PeerState::Killed => {
-            vec![act("rejoin"), format!("curl -X DELETE '{api}/peers/{peer}?forget=true'")]
-        }
-        PeerState::Origin | PeerState::Remote | PeerState::Unknown => Vec::new(),
-    }
 }

@@ -123,7 +123,7 @@ fn Transport(controls: Controls, clock: Text, strip: Option<Part>, more: Option<
                     AtEnd::Again(_) | AtEnd::Now => "Play",
                 })}
             </button>
-            <button type="button" on:click=click(step)>"Step"</button>
+            <button type="button" data-repeats on:click=click(step)>"Step"</button>
             <label>
                 <span class="hidden">"Speed"</span>
                 <select prop:value=move || speed.get().to_string() on:change=set_speed>

@@ -8,10 +8,10 @@ use shared::ids::FileId;
 
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{keyed, memo, part};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::curl_for;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::rest;
 use crate::session::Session;
-use crate::{rest, server_url};
 
 /// Shows each machine's progress with the latest version of `file`, failures first. Sends requests while mounted.
 #[component]
@@ -22,8 +22,7 @@ pub fn RolloutTable(
     #[prop(optional)]
     has_heading: bool,
 ) -> impl IntoView {
-    let url = format!("{}{}", server_url::api(), rest::fleet::rollout_path(&file));
-    let command = format!("curl {}", dashboard::format::quoted(&url));
+    let curl = curl_for("Show the delivery", rest::fleet::rollout_path(&file));
     let rollout = Fetched::<DeliveryOut>::new();
     let release = RwSignal::new(None);
     refetch_on_fleet_change(
@@ -50,7 +49,7 @@ pub fn RolloutTable(
             <div class="title">
                 {part(move || rollout.map(|rollout| views::delivery::summary(&rollout.counts)))}
                 {search_field("Filter by name or state", search)}
-                <Curl lines=Signal::stored(vec![command]) />
+                {curl}
             </div>
             {part(move || release.with(|release| views::releases::remark(release.as_ref()?)))}
             {part(move || rollout.status("the delivery"))}

@@ -1,76 +1,56 @@
 //! The concurrency lab: starts a run on the server and shows what its threads do.
 
-use std::ops::RangeInclusive;
+mod form;
 
 use dashboard::interleavings::has_step_left;
 use dashboard::model::lab::LabView;
 use dashboard::views;
 use leptos::prelude::*;
-use shared::wire::lab::{LabConfig, LabRunOut};
+use shared::wire::lab::LabRunOut;
 
+use self::form::Form;
+use crate::components::action::{ActionButton, request};
 use crate::components::lab_lanes::{LabLanes, LabLog, RaceTable};
-use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
-use crate::components::shell_commands::Curl;
+use crate::components::reactive::{click, dynamic, effect, memo, part, text};
+use crate::components::shell_commands::{Command, Curl};
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
-use crate::{rest, server_url, user};
+use crate::{rest, user};
 
 #[component]
 pub fn Concurrency(session: Session) -> impl IntoView {
     let lab = memo(move || session.model.with(|model| model.lab().clone()));
-    let (requests, config) = (RequestScope::new(), RwSignal::new(LabConfig::default()));
-    let running = memo(move || lab.with(|lab| lab.run.is_some() && !lab.finished));
-    let off = memo(move || running.get() || session.stale.get());
-    let run = move |_| {
-        if running.get_untracked() || !session.may_act() {
-            return;
+    let form = Form::new();
+    let is_running = memo(move || lab.with(|lab| lab.run.is_some() && !lab.finished));
+    let result = track_run(session, lab, &form);
+
+    // One button runs and stops, so that it keeps the focus.
+    let toggle = request(move |user| {
+        let running = lab.with(|lab| lab.run.clone()).filter(|_| is_running.get());
+        let config = form.config();
+        async move {
+            match running {
+                Some(run) => rest::cancel_lab(&user, &run).await.map(|()| "Stopping the lab run.".to_owned()),
+                None => rest::start_lab(&user, &config?).await.map(|_| "Lab run started.".to_owned()),
+            }
         }
-        requests.run(async move {
-            let result = rest::start_lab(&session.user.get_untracked(), &config.get_untracked()).await;
-            session.report(result, "Lab run started.".to_owned());
-        });
-    };
-    let cancel = move |_| {
-        if let Some(run) = lab.with_untracked(|lab| lab.run.clone()) {
-            let done = "Stopping the lab run.".to_owned();
-            requests.act(session, done, async move |user| rest::cancel_lab(&user, &run).await);
-        }
-    };
-    let result = fetch_report(session, lab, requests);
-    let label = text(move || if running.get() { "Running…" } else { "Run" });
-    let command = Signal::derive(move || {
-        let (api, config) = (server_url::api(), serde_json::to_string(&config.get()).unwrap_or_default());
-        let run = lab.with(|lab| lab.run.clone()).filter(|_| running.get());
-        let start = format!("curl -H 'Content-Type: application/json' -d '{config}' {api}/lab/runs");
-        let stop = run.map(|run| format!("curl -X DELETE {api}/lab/runs/{run}"));
-        [start, "grapevine concurrency".to_owned()].into_iter().chain(stop).collect()
+    });
+    let label = text(move || if is_running.get() { "Stop" } else { "Run" });
+    let commands = Signal::derive(move || {
+        let start = form.config().ok().map(|config| Command::post("Start a run", "", &config, "/lab/runs"));
+        let run = lab.with(|lab| lab.run.clone()).filter(|_| is_running.get());
+        let stop = run.map(|run| Command::curl("Stop this run", "-X DELETE", &format!("/lab/runs/{run}")));
+        start.into_iter().chain(stop).collect()
     });
     view! {
         <section class="card lab-section" aria-labelledby="lab-title" data-testid="lab-section">
             <div class="title">
                 <h2 id="lab-title">"Concurrency lab"</h2>
-                <button
-                    type="button"
-                    class="primary experiment"
-                    data-testid="lab-run"
-                    aria-disabled=text(move || off.get().to_string())
-                    on:click=click(run)
-                >
-                    {label}
-                </button>
-                <button
-                    type="button"
-                    class="experiment"
-                    data-testid="lab-stop"
-                    hidden=flag(move || !running.get())
-                    on:click=click(cancel)
-                >
-                    "Stop"
-                </button>
-                {part(move || user::may_experiment().then(|| view! { <Curl lines=command /> }))}
+                <ActionButton session=session label=label request=toggle class="primary experiment" testid="lab-run" />
+                {part(move || user::may_experiment().then(|| view! { <Curl commands=commands /> }))}
             </div>
-            <Parameters config=config />
-            <p class="muted">{text(move || lab.with(summary))}</p>
+            {form.view()}
+            <p class="muted">{text(move || summary(&lab.read(), result.read().as_ref()))}</p>
             <LabLanes lab=lab.into() />
             <RaceTable lab=lab.into() />
             <LabLog lab=lab.into() />
@@ -78,42 +58,6 @@ pub fn Concurrency(session: Session) -> impl IntoView {
             <Interleavings />
         </section>
     }
-}
-
-#[component]
-fn Parameters(config: RwSignal<LabConfig>) -> impl IntoView {
-    type Number = fn(&mut LabConfig) -> &mut u32;
-    let numbers: [(&str, RangeInclusive<u32>, Number); 8] = [
-        ("Producers", LabConfig::THREADS, |config| &mut config.producers),
-        ("Permits", LabConfig::THREADS, |config| &mut config.permits),
-        ("Consumers", LabConfig::THREADS, |config| &mut config.consumers),
-        ("Items per producer", LabConfig::PACKETS, |config| &mut config.packets),
-        ("Queue capacity", LabConfig::PACKETS, |config| &mut config.queue_capacity),
-        ("Work (ms)", LabConfig::WORK_MS, |config| &mut config.work_ms),
-        ("Race threads", LabConfig::THREADS, |config| &mut config.race_threads),
-        ("Race (ms)", LabConfig::RACE_MS, |config| &mut config.race_ms),
-    ];
-    let field = |(name, range, number): (&'static str, RangeInclusive<u32>, Number)| {
-        let (min, max) = (*range.start(), *range.end());
-        let change = move |event| {
-            if let Ok(wanted) = event_target_value(&event).parse::<u32>() {
-                config.update(|config| *number(config) = wanted.clamp(min, max));
-            }
-        };
-        view! {
-            <label>
-                {name}
-                <input
-                    type="number"
-                    min=min.to_string()
-                    max=max.to_string()
-                    prop:value=move || number(&mut config.get()).to_string()
-                    on:change=change
-                />
-            </label>
-        }
-    };
-    view! { <div class="fields experiment">{numbers.map(field).into_iter().collect_view()}</div> }
 }
 
 /// The fairness and deadlock results of a finished run.
@@ -148,7 +92,7 @@ fn Interleavings() -> impl IntoView {
             }
         };
         let is_done = text(move || (!has_step_left(&taken.get(), thread)).to_string());
-        view! { <button type="button" aria-disabled=is_done on:click=click(step)>{name}</button> }
+        view! { <button type="button" data-repeats aria-disabled=is_done on:click=click(step)>{name}</button> }
     };
     view! {
         <section aria-labelledby="interleavings-title">
@@ -171,24 +115,35 @@ fn Interleavings() -> impl IntoView {
     }
 }
 
-/// Returns a signal that receives the run's report when the run finishes.
-fn fetch_report(session: Session, lab: Memo<LabView>, requests: RequestScope) -> RwSignal<Option<LabRunOut>> {
+/// Shows the parameters of each run in `form`, whoever has started it. Returns a signal that has the report once it has ended.
+fn track_run(session: Session, lab: Memo<LabView>, form: &Form) -> RwSignal<Option<LabRunOut>> {
+    let form = *form;
     let result = RwSignal::new(None);
-    let finished = memo(move || lab.with(|lab| lab.run.clone().filter(|_| lab.finished)));
+    let requests = RequestScope::new();
+    let latest = memo(move || lab.with(|lab| Some((lab.run.clone()?, lab.finished))));
+    let in_form = StoredValue::new(String::new());
+
     effect(move || {
         result.set(None);
-        let Some(id) = finished.get() else { return };
+        let Some((id, has_ended)) = latest.get() else { return };
         requests.run(async move {
-            let found = rest::lab_run(&session.user.get_untracked(), &id).await;
-            if finished.get_untracked().as_ref() == Some(&id) {
-                result.set(found.ok()); // the server may have discarded the run
+            // The server may have discarded the run.
+            let Ok(run) = rest::lab_run(&session.user.get_untracked(), &id).await else { return };
+            if latest.get_untracked() != Some((id.clone(), has_ended)) {
+                return;
             }
+            // The user may prepare the next run while this one ends.
+            if in_form.get_value() != id {
+                in_form.set_value(id);
+                form.show(run.config.clone());
+            }
+            result.set(has_ended.then_some(run));
         });
     });
     result
 }
 
-fn summary(lab: &LabView) -> String {
+fn summary(lab: &LabView, report: Option<&LabRunOut>) -> String {
     match (&lab.run, lab.finished) {
         (None, _) => "Real threads: producers share permits and a bounded queue, consumers share a log under a lock, \
                       and a race shows how updates get lost."
@@ -199,7 +154,11 @@ fn summary(lab: &LabView) -> String {
             let lock = lab.with_lock().map_or_else(|| "free".to_owned(), |thread| thread.to_string());
             format!("Permits: {}. Queue: {packets} {}. Lock: {lock}", permits.join(" "), lab.depth)
         }
-        (Some(_), true) => "Run finished.".to_owned(),
+        (Some(_), true) => match report {
+            Some(LabRunOut { stopped: true, .. }) => "The run was stopped, so its results are incomplete.".to_owned(),
+            Some(_) => "Run finished.".to_owned(),
+            None => "The run has ended.".to_owned(),
+        },
     }
 }
 

@@ -1,15 +1,17 @@
 //! The controls of `serve --demo`.
 
+use dashboard::api::RestError;
 use dashboard::format;
 use dashboard::model::Model;
 use dashboard::route::Tab;
 use grapevine_control::demo::{NAME, OWNER, archive};
 use leptos::prelude::*;
 
-use crate::components::reactive::{click, memo, rows};
+use crate::components::action::{ActionButton, request};
+use crate::components::reactive::{memo, rows, text};
 use crate::recent_frames::now_ms;
 use crate::session::{self, Session};
-use crate::{rest, tasks, user};
+use crate::{rest, user};
 
 pub(crate) fn controls(session: Session) -> AnyView {
     let names = |model: &Model| {
@@ -24,24 +26,22 @@ pub(crate) fn controls(session: Session) -> AnyView {
     };
     view! {
         <div class="demo" role="group" aria-label="Demonstration" data-testid="demo">
-            <button type="button" on:click=click(move |_| push(session, false))>"Push a good release"</button>
-            <button type="button" on:click=click(move |_| push(session, true))>"Push a broken release"</button>
+            <ActionButton session=session label=text(|| "Push a good release") request=request(move |_| push(session, false)) />
+            <ActionButton session=session label=text(|| "Push a broken release") request=request(move |_| push(session, true)) />
             <p class="muted">"Open the site on"{rows(move || machines.get(), String::clone, link)}</p>
         </div>
     }
     .into_any()
 }
 
-fn push(session: Session, is_broken: bool) {
-    let Some(owner) = user::parse_user(OWNER).filter(|_| session.may_act()) else { return };
+async fn push(session: Session, is_broken: bool) -> Result<String, RestError> {
+    let owner = user::parse_user(OWNER).ok_or_else(|| RestError::refusal("the demonstration has an invalid owner"))?;
     let quality = if is_broken { "broken" } else { "good" };
     let clock = format::clock(now_ms(), session::utc_offset_min());
     let content = archive(&format!("the {quality} release of {}", format::whole_seconds(&clock)), is_broken);
     if untrack(|| session.view()).has_rings {
         drop(location().set_hash(Tab::Live.address()));
     }
-    tasks::spawn(async move {
-        let published = rest::releases::publish(&owner, NAME, &format!("A {quality} release"), &content).await;
-        session.report(published, format!("Pushed a {quality} release."));
-    });
+    rest::releases::publish(&owner, NAME, &format!("A {quality} release"), &content).await?;
+    Ok(format!("Pushed a {quality} release."))
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dashboard::api::RestError;
 use dashboard::layout::scene::SelectionKind;
 use dashboard::model::Model;
 use leptos::prelude::*;
@@ -10,31 +11,41 @@ use shared::wire::event::PeerState;
 use shared::wire::fault::{Fault, FaultKind, MAX_LATENCY_MS, MAX_LOST_PERCENT};
 use shared::wire::rest::PeerAction;
 
-use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
-use crate::components::shell_commands::Curl;
-use crate::pages::requests::RequestScope;
+use crate::components::action::{ActionButton, request};
+use crate::components::number_field::NumberField;
+use crate::components::reactive::{effect, flag, memo, part, rows, text};
+use crate::components::shell_commands::{Command, Curl};
+use crate::pages::local_peers;
 use crate::session::Session;
-use crate::{rest, server_url, user};
+use crate::{rest, user};
 
 /// Default added latency, typical of an intercontinental link.
-const DEFAULT_LATENCY_MS: u32 = 100;
+const DEFAULT_LATENCY_MS: u64 = 100;
+const KINDS: [(&str, FaultKind); 3] =
+    [("Isolate", FaultKind::Cut), ("Slow down", FaultKind::Slow), ("Freeze", FaultKind::Freeze)];
 
 /// The link fault settings entered in the form.
 #[derive(Debug, Clone, Copy)]
 struct FaultSettings {
     /// Whether the fault affects links among the selected peers, rather than their links to all others.
     is_between: RwSignal<bool>,
-    latency_ms: RwSignal<u32>,
-    lost_percent: RwSignal<u32>,
+    latency_ms: NumberField,
+    lost_percent: NumberField,
 }
 
 impl FaultSettings {
     /// Builds a fault for the selected peers.
-    fn fault(self, session: Session, kind: FaultKind) -> Fault {
+    fn fault(self, session: Session, kind: FaultKind) -> Result<Fault, RestError> {
         let peers = selected_peers(session, PeerState::runs);
         let others = (self.is_between.get() && kind != FaultKind::Freeze && peers.len() > 1).then(|| peers.clone());
-        let if_slow = |value: RwSignal<u32>| if kind == FaultKind::Slow { value.get() } else { 0 };
-        Fault { kind, others, peers, latency_ms: if_slow(self.latency_ms), lost_percent: if_slow(self.lost_percent) }
+        let if_slow = |field: NumberField| if kind == FaultKind::Slow { field.get() } else { Ok(0) };
+        Ok(Fault {
+            kind,
+            others,
+            peers,
+            latency_ms: if_slow(self.latency_ms)?,
+            lost_percent: if_slow(self.lost_percent)?,
+        })
     }
 }
 
@@ -51,17 +62,18 @@ fn selected_peers(session: Session, filter: fn(PeerState) -> bool) -> BTreeSet<P
 /// Lists the injected faults, with controls to add and heal them.
 #[component]
 pub fn Faults(session: Session) -> impl IntoView {
-    let requests = RequestScope::new();
-    let heal = move |number| {
-        let done = "Healed. Peers reconnect automatically.".to_owned();
-        requests.act(session, done, async move |user| rest::heal(&user, number).await);
+    let heal = move |label: &'static str, number: Option<u32>| {
+        let send = request(move |user| async move {
+            rest::heal(&user, number).await.map(|()| "Healed. Peers reconnect automatically.".to_owned())
+        });
+        view! { <ActionButton session=session label=text(move || label) request=send class="quiet experiment" /> }
     };
     let active = memo(move || session.model.with(active_faults));
     let row = move |(number, description): (u32, String)| {
         view! {
             <li>
                 <span>{description}</span>
-                <button type="button" class="quiet experiment" on:click=click(move |_| heal(Some(number)))>"Heal"</button>
+                {heal("Heal", Some(number))}
             </li>
         }
     };
@@ -78,7 +90,7 @@ pub fn Faults(session: Session) -> impl IntoView {
         >
             <div class="title" hidden=flag(move || active.with(Vec::is_empty))>
                 <h2>"Injected faults"</h2>
-                <button type="button" class="quiet experiment" on:click=click(move |_| heal(None))>"Heal all"</button>
+                {heal("Heal all", None)}
             </div>
             <ul class="made">{rows(move || active.get(), |(number, _)| number.to_string(), row)}</ul>
             // Lessons refer to these controls.
@@ -88,7 +100,7 @@ pub fn Faults(session: Session) -> impl IntoView {
                 hidden=flag(move || !may_inject.get())
             >
                 <summary>"Fault injection"</summary>
-                <FaultForm session=session requests=requests />
+                <FaultForm session=session />
             </details>
         </section>
     }
@@ -101,40 +113,19 @@ fn active_faults(model: &Model) -> Vec<(u32, String)> {
 }
 
 #[component]
-fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
+fn FaultForm(session: Session) -> impl IntoView {
     let settings = FaultSettings {
         is_between: RwSignal::new(false),
-        latency_ms: RwSignal::new(DEFAULT_LATENCY_MS),
-        lost_percent: RwSignal::new(0),
+        latency_ms: NumberField::new("Latency (ms)", 0, MAX_LATENCY_MS.into(), DEFAULT_LATENCY_MS),
+        lost_percent: NumberField::new("Loss (%)", 0, MAX_LOST_PERCENT.into(), 0),
     };
     // Selecting a link limits the fault to that link.
     let is_link = memo(move || session.pointed.get() == SelectionKind::Link);
     effect(move || settings.is_between.set(is_link.get()));
-    let button = move |name: &'static str, kind: FaultKind| {
-        let inject = move |_| {
-            let fault = settings.fault(session, kind);
-            let done =
-                format!("Injected: {}.", session.model.with(|model| fault.words(&|peer| model.peer_label(peer))));
-            requests.act(session, done, async move |user| rest::inject_fault(&user, &fault).await);
-        };
-        let is_hidden = flag(move || selected_peers(session, PeerState::runs).is_empty());
-        view! { <button type="button" hidden=is_hidden on:click=click(inject)>{name}</button> }
-    };
-    let number = |name: &'static str, max: u32, value: RwSignal<u32>| {
-        let change = move |event| value.set(event_target_value(&event).parse().unwrap_or(0).min(max));
-        view! {
-            <label>
-                {name}
-                <input type="number" min="0" max=max.to_string() prop:value=move || value.get().to_string() on:change=change />
-            </label>
-        }
-    };
-    let lines = Signal::derive(move || {
-        let mut lines = [FaultKind::Cut, FaultKind::Slow, FaultKind::Freeze]
-            .map(|kind| curl(&settings.fault(session, kind)))
-            .to_vec();
-        lines.push(format!("curl -X DELETE {}/faults", server_url::api()));
-        lines
+    let is_busy = RwSignal::new(false);
+    let commands = Signal::derive(move || {
+        let inject = |(label, kind)| Some(Command::post(label, "", &settings.fault(session, kind).ok()?, "/faults"));
+        KINDS.into_iter().filter_map(inject).chain([Command::curl("Heal all faults", "-X DELETE", "/faults")]).collect()
     });
     let names = text(move || {
         let chosen = selected_peers(session, PeerState::is_ours);
@@ -159,19 +150,17 @@ fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
         <div>
             <div class="title">
                 <strong data-testid="chosen">{names}</strong>
-                <Curl lines=lines />
+                <Curl commands=commands />
             </div>
             <div class="fields">
                 {part(move || are_several.get().then(links))}
-                {number("Latency (ms)", MAX_LATENCY_MS, settings.latency_ms)}
-                {number("Loss (%)", MAX_LOST_PERCENT, settings.lost_percent)}
+                {settings.latency_ms.view()}
+                {settings.lost_percent.view()}
             </div>
             <div class="deeds">
-                {button("Isolate", FaultKind::Cut)}
-                {button("Slow down", FaultKind::Slow)}
-                {button("Freeze", FaultKind::Freeze)}
-                {action_button(session, requests, "Kill", PeerAction::Kill, PeerState::takes_part)}
-                {action_button(session, requests, "Rejoin", PeerAction::Rejoin, |state| {
+                {KINDS.map(|(label, kind)| fault_button(session, settings, label, kind))}
+                {peer_button(session, is_busy, "Kill", PeerAction::Kill, PeerState::takes_part)}
+                {peer_button(session, is_busy, "Rejoin", PeerAction::Rejoin, |state| {
                     matches!(state, PeerState::Killed | PeerState::Left)
                 })}
             </div>
@@ -180,35 +169,31 @@ fn FaultForm(session: Session, requests: RequestScope) -> impl IntoView {
     }
 }
 
-/// Renders a button that applies `action` to the selected peers whose state satisfies `filter`.
-fn action_button(
-    session: Session,
-    requests: RequestScope,
-    name: &'static str,
-    action: PeerAction,
-    filter: fn(PeerState) -> bool,
-) -> impl IntoView {
-    let act = move |_| {
-        let peers = selected_peers(session, filter);
-        if session.may_act() {
-            requests.run(async move {
-                let mut result = Ok(());
-                for peer in &peers {
-                    result = result.and(rest::act_on_peer(&session.user.get_untracked(), *peer, action).await);
-                }
-                let target = match peers.first() {
-                    Some(peer) if peers.len() == 1 => session.model.with_untracked(|model| model.peer_label(peer)),
-                    _ => format!("{} peers", peers.len()),
-                };
-                session.report(result, format!("{name}: {target}."));
-            });
+fn fault_button(session: Session, settings: FaultSettings, label: &'static str, kind: FaultKind) -> AnyView {
+    let inject = request(move |user| {
+        let fault = settings.fault(session, kind);
+        async move {
+            let fault = fault?;
+            rest::inject_fault(&user, &fault).await?;
+            let words = session.model.with_untracked(|model| fault.words(&|peer| model.peer_label(peer)));
+            Ok(format!("Injected: {words}."))
         }
-    };
-    let is_hidden = flag(move || selected_peers(session, filter).is_empty());
-    view! { <button type="button" hidden=is_hidden on:click=click(act)>{name}</button> }
+    });
+    let is_hidden = flag(move || selected_peers(session, PeerState::runs).is_empty());
+    view! { <ActionButton session=session label=text(move || label) request=inject is_hidden=is_hidden /> }.into_any()
 }
 
-fn curl(fault: &Fault) -> String {
-    let body = serde_json::to_string(fault).unwrap_or_default();
-    format!("curl -H 'Content-Type: application/json' -d '{body}' {}/faults", server_url::api())
+/// Renders a button that applies `action` to the selected peers whose state satisfies `filter`.
+fn peer_button(
+    session: Session,
+    is_busy: RwSignal<bool>,
+    label: &'static str,
+    action: PeerAction,
+    filter: fn(PeerState) -> bool,
+) -> AnyView {
+    let peers = move || Vec::from_iter(selected_peers(session, filter));
+    let send = request(move |user| local_peers::change(session, user, peers(), Some(action)));
+    let is_hidden = flag(move || peers().is_empty());
+    view! { <ActionButton session=session label=text(move || label) request=send is_hidden=is_hidden is_busy=is_busy /> }
+        .into_any()
 }

@@ -20,12 +20,13 @@ use shared::wire::release_event::LogEntry;
 use shared::wire::rest::{FileOut, ShareOut};
 
 use crate::components::dropdown::Choice;
-use crate::components::file_row::{FileActions, action_controls, last_found};
+use crate::components::file_row::{FileActions, action_controls, last_found, local_name};
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::components::rollout::RolloutTable;
+use crate::components::shell_commands::{Command, Curl, as_user};
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::session::{self, Session};
-use crate::{rest, server_url, tasks};
+use crate::{rest, tasks};
 
 /// Minimum interval between refreshes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
@@ -250,8 +251,7 @@ fn ActionBar(details: FileDetails, actions: FileActions) -> impl IntoView {
     let is_shown = memo(move || details.may_download.get() && details.versions.with(|versions| !versions.is_empty()));
     let controls = move || {
         let latest = last_found(move || details.latest())?;
-        let (buttons, panel) =
-            action_controls(latest, details.session.user.into(), server_url::api(), actions, NodeRef::new());
+        let (buttons, panel) = action_controls(latest, details.session.user.into(), actions, NodeRef::new());
         Some(view! {
             <div class="title" data-testid="deeds">{buttons}</div>
             {part(panel)}
@@ -274,10 +274,19 @@ fn MachineDownload(details: FileDetails) -> impl IntoView {
         sources
     });
     let chosen = RwSignal::new(String::new());
-    let download = click(move |_| match chosen.get_untracked().as_str() {
-        "" => details.session.say("Choose a machine to download from.".to_owned()),
-        id => details.save(format!("/peers/{id}{}", rest::file_path(&details.id.get_value()))),
+    let path = move || {
+        let machine = Some(chosen.get()).filter(|id| !id.is_empty())?;
+        Some(format!("/peers/{machine}{}", rest::file_path(&details.id.get_value())))
+    };
+    let download = click(move |_| match untrack(path) {
+        Some(path) => details.save(path),
+        None => details.session.say("Choose a machine to download from.".to_owned()),
     });
+    let command = move || {
+        let user = as_user(&details.session.user.get());
+        Some(Command::download("Download from this machine", &user, &path()?, &local_name(&details.latest()?)))
+    };
+    let command = Signal::derive(move || Vec::from_iter(command()));
     view! {
         <section aria-labelledby="replicas-title" hidden=flag(move || machines.with(Vec::is_empty) || !details.may_download.get())>
             <h3 id="replicas-title">"Replicas"</h3>
@@ -290,6 +299,7 @@ fn MachineDownload(details: FileDetails) -> impl IntoView {
                     options=machines
                 />
                 <button type="button" on:click=download>"Download from machine"</button>
+                {part(move || (!chosen.read().is_empty()).then(|| view! { <Curl commands=command /> }))}
             </div>
         </section>
     }

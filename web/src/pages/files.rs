@@ -1,11 +1,13 @@
 //! The Files view: the user's files, with their rollout status.
 
+mod place;
+
 use std::time::Duration;
 
 use dashboard::api::RestError;
 use dashboard::model::Model;
 use dashboard::route::Tab;
-use dashboard::{format, views};
+use dashboard::views;
 use gloo_timers::future::TimeoutFuture;
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::callback::{Callback, UnsyncCallback};
@@ -18,18 +20,19 @@ use web_sys::File;
 use crate::components::file_row::{FileActions, FileTableRow, last_found};
 use crate::components::focus;
 use crate::components::reactive::{click, dynamic, effect, flag, frames_while_visible, memo, part, rows, text};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::{Command, Curl, as_user};
 use crate::components::upload::picker::upload_buttons;
 use crate::components::user_switch::user_field;
 use crate::findings::Findings;
 use crate::pages::file::OneFile;
+use crate::pages::live_commands;
 use crate::pages::requests::{RequestScope, Throttle};
 use crate::pages::uploads::Uploads;
 use crate::refetch::{CHECK_INTERVAL_MS, Fetched, refetch_on_fleet_change};
+use crate::rest;
 use crate::rest::files::LARGEST_PAGE;
 use crate::session::Session;
-use crate::user::{self, curl_auth, parse_user, permissions};
-use crate::{rest, server_url};
+use crate::user::{self, parse_user, permissions};
 
 /// Files per page.
 const PAGE: usize = 50;
@@ -39,7 +42,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 const PICKER_ID: &str = "files-upload";
 const PEER_TITLE: &str = "Files known to this peer";
 /// Sort orders as (API value, label) pairs.
-const ORDERS: [(&str, &str); 3] = [("newest", "newest first"), ("name", "by name"), ("largest", "largest first")];
+const ORDERS: [(&str, &str); 3] =
+    [("updated", "latest change first"), ("name", "by name"), ("largest", "largest first")];
 
 /// The pages of the file list fetched so far. Copies share state.
 #[derive(Debug, Clone, Copy)]
@@ -71,8 +75,9 @@ pub fn Files(session: Session) -> impl IntoView {
     let actions = actions(&listing, uploads);
     let shown = memo(move || Some(session.view()).filter(|view| view.place == Tab::Files)?.file);
     // The event stream has rollout counts only for recent files.
-    let is_listed = move || (session.tab() == Tab::Files && shown.with(Option::is_none)).then_some(());
-    refetch_on_fleet_change(session, is_listed, move |()| listing.refresh());
+    let is_listed = memo(move || session.tab() == Tab::Files && shown.with(Option::is_none));
+    refetch_on_fleet_change(session, move || is_listed.get().then_some(()), move |()| listing.refresh());
+    place::remember(&listing, is_listed);
     let releases = use_context::<Findings>().map_or_else(Fetched::new, |findings| findings.releases);
     let may_switch =
         memo(move || session.account.read().is_some() && user::role() == UserRole::Admin && !user::is_scoped());
@@ -89,7 +94,7 @@ pub fn Files(session: Session) -> impl IntoView {
                 })}</h2>
                 {part(move || may_switch.get().then(|| user_field(session)))}
                 <Search listing=listing />
-                <Curl lines=Signal::derive(move || listing.curl_lines()) />
+                <Curl commands=Signal::derive(move || listing.commands()) />
                 {upload_buttons(PICKER_ID, add, add_folder, session.stale.into())}
             </div>
             <Table listing=listing releases=releases actions=actions />
@@ -298,14 +303,11 @@ impl Listing {
         self.fetch_soon();
     }
 
-    fn curl_lines(self) -> Vec<String> {
-        let (api, auth) = (server_url::api(), curl_auth(&self.session.user.get()));
+    fn commands(self) -> Vec<Command> {
+        let user = self.session.user.get();
         let path = rest::first_page(PAGE, self.search.get().trim(), &self.order.get());
-        let mut lines = vec![format!("curl {auth} {}", format::quoted(&format!("{api}{path}")))];
-        if permissions().write_files {
-            lines.push(format!("curl {auth} -F uploaded=@FILE {api}/files"));
-        }
-        lines
+        let list = Command::curl("List the files", &as_user(&user), &path);
+        [list].into_iter().chain(permissions().write_files.then(|| live_commands::upload(&user))).collect()
     }
 
     /// Schedules a refresh after any request in flight. Superseding that request could starve a slow connection.
@@ -329,7 +331,10 @@ impl Listing {
 
     /// Fetches as many files as are shown, at least a page.
     fn fetch(self) {
-        let shown = self.files.with_untracked(Vec::len);
+        self.fetch_rows(self.files.with_untracked(Vec::len));
+    }
+
+    fn fetch_rows(self, shown: usize) {
         let (search, order) = (self.search.get_untracked(), self.order.get_untracked());
         let path = rest::first_page(shown.clamp(PAGE, LARGEST_PAGE), search.trim(), &order);
         self.load(path, shown, |files, fetched| *files = fetched);

@@ -12,7 +12,7 @@ use crate::components::focus;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, part, rows, text};
 use crate::components::user_switch::user_field;
 use crate::session::{self, Session};
-use crate::{lookups, rest, tasks, user};
+use crate::{lookups, user};
 
 const NO_UPGRADE: &str = "The server responds, but its WebSocket does not open. A proxy in between must forward the Upgrade \
                           and Connection headers.";
@@ -43,7 +43,7 @@ pub fn Header(session: Session) -> impl IntoView {
                 <a href="../manual/">"Manual"</a>
                 <a href="../docs">"API"</a>
                 {identity(session)}
-                {user::is_signed_in().then(|| view! { <a href="../signout">"Sign out"</a> })}
+                {part(|| user::has_session().then(|| view! { <a href="../signout">"Sign out"</a> }))}
             </div>
             <Stale session=session />
         </header>
@@ -55,7 +55,6 @@ pub fn Header(session: Session) -> impl IntoView {
 fn identity(session: Session) -> impl IntoView {
     let account = memo(move || session.account.get());
     dynamic(move || match account.get() {
-        None if user::is_signed_in() => ().into_any(),
         None => user_field(session),
         Some(account) => {
             let user = session.user.get();
@@ -100,37 +99,22 @@ fn heading(session: Session) -> impl IntoView {
             <span hidden=flag(move || problems().is_empty())>
                 <a href=PROBLEMS data-testid="problems-link">{text(problems)}</a>" · "
             </span>
-            {counts}
+            <span>{counts}</span>
         </h1>
     }
-}
-
-/// Returns whether the server has answered a plain request after each of the last two attempts to open the first stream. One
-/// answer is not enough, because the server may just have started.
-fn track_http(session: Session, is_waiting: Memo<bool>) -> Memo<bool> {
-    let answers = RwSignal::new(0_u8);
-    effect(move || {
-        if is_waiting.get() && session.heard_ms().is_none() {
-            tasks::spawn(async move {
-                let has_answered = rest::fleet::identity().await.is_ok();
-                answers.try_update(|count| *count = if has_answered { count.saturating_add(1) } else { 0 });
-            });
-        }
-    });
-    memo(move || answers.get() >= 2)
 }
 
 /// A banner that reports a lost connection and the age of the displayed data.
 #[component]
 fn Stale(session: Session) -> impl IntoView {
     let is_waiting = memo(move || matches!(session.connection.get(), Connection::Waiting { .. }));
-    let is_responding = track_http(session, is_waiting);
     let message = move || match (session.heard_ms(), session.age_s.get()) {
         (Some(last_frame_ms), Some(age_s)) => {
             let (clock, ago) = (format::clock(last_frame_ms, session::utc_offset_min()), format::seconds(age_s));
             format!("Connection lost. Showing data from {}, {ago} ago.", format::whole_seconds(&clock))
         }
-        _ if is_responding.get() => NO_UPGRADE.to_owned(),
+        // One response is not enough, because the server may just have started.
+        _ if session.responses.get() >= 2 => NO_UPGRADE.to_owned(),
         _ => "Cannot reach the server.".to_owned(),
     };
     let retried = StoredValue::new(false);

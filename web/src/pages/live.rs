@@ -40,17 +40,22 @@ pub fn Live(
 ) -> impl IntoView {
     let prefers_map = StoredValue::new(false);
     follow::follow_uploads(session, uploads, prefers_map);
-    let rollout = track_rollout(session);
     let findings = use_context::<Findings>();
     let overlay = findings.map_or_else(RwSignal::default, |findings| findings.overlay);
     let hovered = Hovered::default();
     provide_context(hovered);
-    let has_trace = move || {
+    let has_trace = memo(move || {
         let Some(file) = session.traced_file() else { return false };
         // The panel above the map describes a deployed name.
         let is_on_map = !overlay.read().legend.is_empty() && findings.is_some_and(|it| it.is_deployed(&file));
         !is_on_map && session.model.with(|model| views::trace::is_available(model, &file))
-    };
+    });
+    // The server also knows the delivery of a file that is too old for a trace.
+    let has_delivery = memo(move || {
+        let has_file = has_trace.get() || session.view().has_rings && session.traced_file().is_some();
+        has_file && session.tab() == Tab::Live && !session.model.with(Model::is_a_peers)
+    });
+    let rollout = track_rollout(session, has_delivery);
     provide_context(Traced(memo(move || {
         let file = session.traced_file()?;
         let version = session.model.with(|model| {
@@ -69,7 +74,6 @@ pub fn Live(
         let View { has_rings, is_by_hops, .. } = session.view();
         has_rings.then(|| session.traced_file().map(|file| Ripple { file, is_by_hops })).flatten()
     });
-    let hides_inspector = flag(move || ripple.with(Option::is_none) || session.model.with(Model::is_a_peers));
     let pipeline = dynamic(move || session.model.with(views::status::pipeline));
     view! {
         {use_context().map(|controls| demo_controls(session, controls))}
@@ -80,14 +84,12 @@ pub fn Live(
                 <ol class="hidden" aria-label="Delivery pipeline" data-testid="parts">{pipeline}</ol>
                 <Modes session=session ripple=ripple prefers_map=prefers_map />
             </div>
-            <section
-                class="way-of-file"
-                aria-label="Propagation trace"
-                data-testid="file-way"
-                hidden=flag(move || !has_trace())
-            >
-                {trace}
-            </section>
+            <div class="delivery-of-file">
+                <section class="way-of-file" aria-label="Propagation trace" data-testid="file-way" hidden=flag(move || !has_trace.get())>
+                    {trace}
+                </section>
+                {upload_inspector::upload_inspector(session, rollout, flag(move || !has_delivery.get()))}
+            </div>
             <p class="muted ledger" data-testid="ledger">{text(move || session.model.with(views::status::ledger))}</p>
         </div>
         <div class="side">
@@ -95,7 +97,6 @@ pub fn Live(
                 <Uploading session=session uploads=uploads />
             </div>
             <Peers session=session />
-            {upload_inspector::upload_inspector(session, rollout, hides_inspector)}
             <Tray session=session faults=faults />
         </div>
     }
@@ -121,14 +122,12 @@ fn release_panel(session: Session, findings: Findings, ReleasePanel(loader): Rel
         .into_any()
 }
 
-/// Keeps the traced file's delivery up to date while its ripple is shown.
-fn track_rollout(session: Session) -> Fetched<DeliveryOut> {
+/// Keeps the traced file's delivery up to date while it is shown.
+fn track_rollout(session: Session, is_shown: Memo<bool>) -> Fetched<DeliveryOut> {
     let rollout = Fetched::<DeliveryOut>::new();
-    let shows_ripple =
-        move || session.view().has_rings && !session.model.with(Model::is_a_peers) && !document().hidden();
     refetch(
         session,
-        move || if shows_ripple() { session.traced_file() } else { None },
+        move || if is_shown.get() && !document().hidden() { session.traced_file() } else { None },
         move || rollout.map(|delivery| delivery.complete) != Some(true),
         move |file| async move { rollout.set(rest::fleet::delivery(&file).await) },
     );

@@ -18,7 +18,7 @@ use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, effect, flag, keyed, memo, part, rows, text};
 use crate::components::rollout::RolloutTable;
 use crate::components::row_order::RowOrder;
-use crate::components::shell_commands::{Commands, Curl};
+use crate::components::shell_commands::{Command, Commands, curl_for};
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::session::Session;
@@ -104,7 +104,7 @@ fn list(session: Session, roster: Roster, route: Memo<MachinesRoute>, selected: 
                 >
                     "Add a machine"
                 </button>
-                <Curl lines=Signal::stored(vec![format!("curl {}/machines", server_url::api())]) />
+                {curl_for("List the machines", "/machines".to_owned())}
             </div>
             {part(move || roster.status("the machines"))}
             {part(move || (is_empty.get() || is_adding.get()).then(|| instructions(session, is_empty.get())))}
@@ -178,13 +178,14 @@ fn origin_address(session: Session) -> String {
 
 /// Renders the steps for a cluster whose server offers the installer.
 fn installation(session: Session) -> AnyView {
-    let invite =
-        Signal::derive(move || vec![format!("sudo grapevine cluster invite --address {}", origin_address(session))]);
+    let invite = Signal::derive(move || {
+        vec![Command::plain(format!("sudo grapevine cluster invite --address {}", origin_address(session)))]
+    });
     let url = format!("{}/install", server_url::api());
     let line = format!("curl … {url}/install.sh && … | sudo sh install.sh --from {url} --invitation-file -");
     view! {
         <p>"1. Create an invitation on the server."</p>
-        <Commands lines=invite />
+        <Commands commands=invite />
         <p>"2. On the new machine, run the install line that it prints, which has the invitation and a checksum."</p>
         <pre class="output">{line}</pre>
     }
@@ -193,18 +194,20 @@ fn installation(session: Session) -> AnyView {
 
 /// Renders the steps for a cluster, which refuses machines that have not been invited.
 fn invitation(session: Session) -> AnyView {
-    let invite =
-        Signal::derive(move || vec![format!("grapevine cluster invite --address {}", origin_address(session))]);
-    let start = Signal::stored(vec!["grapevine peer --host 0.0.0.0 --port 9201 --data-dir machine".to_owned()]);
+    let invite = Signal::derive(move || {
+        vec![Command::plain(format!("grapevine cluster invite --address {}", origin_address(session)))]
+    });
+    let start =
+        Signal::stored(vec![Command::plain("grapevine peer --host 0.0.0.0 --port 9201 --data-dir machine".to_owned())]);
     view! {
         <p>"1. Create an invitation on the machine that created the cluster, with its "<code>"--data-dir"</code>"."</p>
-        <Commands lines=invite />
+        <Commands commands=invite />
         <p>
             "2. On the new machine, run the "<code>"grapevine cluster join"</code>" command that it prints, adding "
             <code>"--data-dir machine"</code>"."
         </p>
         <p>"3. Start a peer there. It appears here with its first report."</p>
-        <Commands lines=start />
+        <Commands commands=start />
     }
     .into_any()
 }
@@ -212,11 +215,14 @@ fn invitation(session: Session) -> AnyView {
 /// Renders the steps for a server that accepts any peer.
 fn link(session: Session) -> AnyView {
     let start = Signal::derive(move || {
-        vec![format!("grapevine peer --port 9201 --data-dir machine --peer {}", origin_address(session))]
+        vec![Command::plain(format!(
+            "grapevine peer --port 9201 --data-dir machine --peer {}",
+            origin_address(session)
+        ))]
     });
     view! {
         <p>"Start a peer that connects to this server. It appears here with its first report."</p>
-        <Commands lines=start />
+        <Commands commands=start />
         <p>
             "For other hosts, create a cluster with "<code>"grapevine cluster init"</code>
             ", start the server with "<code>"--peer-host 0.0.0.0"</code>

@@ -3,30 +3,26 @@
 use dashboard::model::Model;
 use dashboard::route::Tab;
 use dashboard::views;
-use leptos::callback::Callback;
 use leptos::ev::PointerEvent;
 use leptos::prelude::*;
 use shared::ids::PeerId;
 use shared::wire::event::PeerState;
-use shared::wire::rest::PeerAction;
 use wasm_bindgen::JsCast;
 use web_sys::{Element, Event};
 
 use crate::components::peer_graph::Hovered;
-use crate::components::peer_row::{PeerActions, PeerTableRow};
+use crate::components::peer_row::PeerTableRow;
 use crate::components::reactive::{click, effect, flag, frames_while_visible, memo, part, rows, text};
 use crate::findings::Findings;
-use crate::pages::live_commands;
-use crate::pages::requests::RequestScope;
+use crate::pages::{live_commands, local_peers};
 use crate::session::Session;
-use crate::{rest, user};
+use crate::user;
 
 /// Peers per page.
 const PAGE: usize = 50;
 
 #[component]
 pub fn Peers(session: Session) -> impl IntoView {
-    let requests = RequestScope::new();
     let limit = RwSignal::new(PAGE);
     let changes = memo(move || session.model.with(Model::peer_changes));
     let peers = memo(move || {
@@ -34,17 +30,7 @@ pub fn Peers(session: Session) -> impl IntoView {
         session.model.with_untracked(|model| session.chosen.with(|chosen| model.foremost(limit.get(), chosen)))
     });
     deselect_removed(session, changes);
-    let (frames, actions) = (frames_while_visible(session, Tab::Live), actions(session, requests));
-    let start = move |_| {
-        if !session.may_act() {
-            return;
-        }
-        requests.run(async move {
-            let result = rest::start_peer(&session.user.get_untracked()).await;
-            let peer = result.as_ref().map(|peer| peer.addr.to_string()).unwrap_or_default();
-            session.report(result, format!("Started temporary peer {peer}."));
-        });
-    };
+    let frames = frames_while_visible(session, Tab::Live);
     // The upload panel has the control, unless it is hidden.
     let commands = part(move || (!user::permissions().write_files).then(|| live_commands::control(session)));
     let is_empty = memo(move || session.model.with(Model::is_without_peers));
@@ -59,15 +45,7 @@ pub fn Peers(session: Session) -> impl IntoView {
         >
             <div class="title">
                 <h2 id="network-title">"Peers"</h2>
-                <button
-                    type="button"
-                    class="quiet experiment"
-                    data-testid="peer-start"
-                    aria-disabled=text(move || session.stale.get().to_string())
-                    on:click=click(start)
-                >
-                    "Start a peer"
-                </button>
+                {local_peers::start_button(session)}
                 {commands}
             </div>
             {empty}
@@ -86,12 +64,12 @@ pub fn Peers(session: Session) -> impl IntoView {
                     on:focusin=move |event| hovered.set(peer_of_row(&event))
                     on:focusout=move |_| hovered.set(None)
                 >
-                    {rows(move || peers.get(), PeerId::to_string, move |peer| row(session, peer, frames, actions))}
+                    {rows(move || peers.get(), PeerId::to_string, move |peer| row(session, peer, frames))}
                 </tbody>
             </table>
             {part(move || more.get().then(|| {
                 let more = click(move |_| limit.update(|limit| *limit += PAGE));
-                view! { <button type="button" data-testid="more-peers" on:click=more>"More"</button> }
+                view! { <button type="button" data-testid="more-peers" data-repeats on:click=more>"More"</button> }
             }))}
         </section>
     }
@@ -127,7 +105,7 @@ fn pin_layout(event: &PointerEvent, pinned: bool) {
     }
 }
 
-fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) -> impl IntoView {
+fn row(session: Session, peer: PeerId, frames: Memo<u64>) -> impl IntoView {
     let findings = use_context::<Findings>();
     let summary = part(move || {
         frames.get();
@@ -153,26 +131,7 @@ fn row(session: Session, peer: PeerId, frames: Memo<u64>, actions: PeerActions) 
             choose_it=label
             facts=summary
             chosen=session.chosen
-            actions=actions
+            buttons=local_peers::buttons(session, peer, state)
         />
-    }
-}
-
-fn actions(session: Session, requests: RequestScope) -> PeerActions {
-    let name = move |peer: PeerId| session.model.with(|model| model.peer_label(&peer));
-    let act = move |action: PeerAction, done: &'static str| {
-        Callback::new(move |peer: PeerId| {
-            let done = format!("Peer {} {done}", name(peer));
-            requests.act(session, done, async move |user| rest::act_on_peer(&user, peer, action).await);
-        })
-    };
-    PeerActions {
-        off: session.stale.into(),
-        leave: Callback::new(move |peer: PeerId| {
-            let done = format!("Peer {} left.", name(peer));
-            requests.act(session, done, async move |user| rest::leave_peer(&user, peer).await);
-        }),
-        kill: act(PeerAction::Kill, "was killed."),
-        rejoin: act(PeerAction::Rejoin, "is restarting."),
     }
 }

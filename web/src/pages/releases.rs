@@ -26,13 +26,13 @@ use shared::ids::FileId;
 use crate::components::list_controls::{PAGE_ROWS, search_field, show_more};
 use crate::components::reactive::{click, flag, keyed, memo, part, rows, text};
 use crate::components::row_order::RowOrder;
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::curl_for;
 use crate::findings::Findings;
 use crate::pages::uploads::{Draft, Uploads};
 use crate::recent_frames::{age_s, now_ms};
 use crate::refetch::{Fetched, refetch_on_events};
+use crate::rest;
 use crate::session::Session;
-use crate::{rest, server_url};
 
 const TITLE_ID: &str = "releases-title";
 
@@ -163,7 +163,7 @@ fn list(
                 {search_field("Search names", search)}
                 <div class="segments">{choice("All", false)}{choice("Needs attention", true)}</div>
                 <button type="button" class="primary needs-write" on:click=click(publish)>"Publish"</button>
-                <Curl lines=Signal::stored(vec![format!("curl {}/releases", server_url::api())]) />
+                {curl_for("List the deployed artifacts", "/releases".to_owned())}
             </div>
             {part(move || all.status("the releases").or_else(|| declared.is_failing().then(|| declared.status("the services"))?))}
             {part(move || all.map(|all| absence(all.is_empty(), total.get() == 0)))}

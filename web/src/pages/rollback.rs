@@ -11,16 +11,18 @@ use shared::ids::UserId;
 use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{click, part, text};
-use crate::pages::requests::RequestScope;
-use crate::refetch::Fetched;
+use crate::refetch::{Fetched, refetch_on_fleet_change};
 use crate::rest::versions::Undo;
 use crate::session::Session;
 use crate::{rest, tasks};
 
 pub(crate) const CANCEL_ID: &str = "rollback-cancel";
 
-/// Asks whether to publish the content of version `to` of the file `id` again, by default that of the server's plan. The
-/// server refuses if the name has changed since that plan. `close` learns whether the user has agreed.
+/// Asks whether to publish the content of version `to` of the file `id` again, by default that of the server's plan. `close`
+/// learns whether the user has agreed.
+///
+/// The question follows the plan. If that comes to replace or restore another version, the question closes instead, so that a
+/// click never confirms what the user has not read. The server refuses a click that is quicker than that.
 pub(crate) fn confirmation(
     session: Session,
     (user, id): (UserId, String),
@@ -30,17 +32,29 @@ pub(crate) fn confirmation(
     let planned = Fetched::<(ReleaseOut, RollbackPlan)>::new();
     let user = StoredValue::new(user);
     let id = StoredValue::new(id);
-    let requests = RequestScope::new();
-    let load = move |to| requests.run(async move { planned.set(fetch(&user.get_value(), &id.get_value(), to).await) });
-    load(to);
+    let to = RwSignal::new(to);
+    let asked = StoredValue::new(None);
+    let load = move |to| async move {
+        let fetched = fetch(&user.get_value(), &id.get_value(), to).await;
+        if let Ok((shown, plan)) = &fetched {
+            let subject = (plan.latest, plan.to, shown.changed_at.clone());
+            if asked.get_value().is_some_and(|(wanted, before)| wanted == to && before != subject) {
+                session.say(format!("{} has changed, so the question has closed.", qualified(shown)));
+                return close(false);
+            }
+            asked.set_value(Some((to, subject)));
+        }
+        planned.set(fetched);
+    };
+    refetch_on_fleet_change(session, move || Some(to.get()), load);
     on_escape(move || close(false));
 
-    let go_further = move |to: u64| {
+    let go_further = move |version: u64| {
         let ask = click(move |_| {
             focus::by_id(CANCEL_ID).iter().for_each(focus::focus);
-            load(Some(to));
+            to.set(Some(version));
         });
-        view! { <button type="button" on:click=ask>{format!("Go back to v{to}…")}</button> }
+        view! { <button type="button" on:click=ask>{format!("Go back to v{version}…")}</button> }
     };
     let ask = move |(shown, plan): &(ReleaseOut, RollbackPlan)| {
         let (warning, question, label) = match Prompt::of(shown, plan) {

@@ -12,11 +12,12 @@ use shared::ids::{FileId, PeerId};
 use shared::sim::scenario::ScenarioName;
 use shared::wire::event::PeerState;
 
+use crate::components::number_field::NumberField;
 use crate::components::peer_graph::SelectedPeers;
 use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::{AtEnd, Controls, Player};
 use crate::components::reactive::{click, effect, flag, memo, part, text};
-use crate::components::shell_commands::Commands;
+use crate::components::shell_commands::{Command, Commands};
 use crate::session::Session;
 
 /// The Simulator view. The URL fragment holds its settings.
@@ -32,6 +33,10 @@ pub fn Simulator(session: Session) -> impl IntoView {
             params.set(wanted);
             player.begin(Simulation::new(wanted));
         }
+    });
+    let peers = memo(move || {
+        player.controls.model.track();
+        player.read(Simulation::peers)
     });
     let chosen = SelectedPeers::default();
     // Trace the file that the user published, even if the scenario publishes others later.
@@ -56,8 +61,8 @@ pub fn Simulator(session: Session) -> impl IntoView {
             chosen=chosen
         />
         <div class="side">
-            <SettingsForm params=params.into() />
-            <ActionPanel player=player chosen=chosen params=params.into() />
+            <SettingsForm params=params.into() peers=peers />
+            <ActionPanel player=player chosen=chosen params=params.into() peers=peers />
             <Outcome player=player />
         </div>
     }
@@ -65,7 +70,7 @@ pub fn Simulator(session: Session) -> impl IntoView {
 
 /// The form for the scenario, peer count and seed.
 #[component]
-fn SettingsForm(params: Signal<SimulationParams>) -> impl IntoView {
+fn SettingsForm(params: Signal<SimulationParams>, peers: Memo<usize>) -> impl IntoView {
     let navigate = move |change: &dyn Fn(&mut SimulationParams)| {
         let mut params = params.get_untracked();
         change(&mut params);
@@ -79,16 +84,20 @@ fn SettingsForm(params: Signal<SimulationParams>) -> impl IntoView {
             navigate(&|params| params.scenario = name);
         }
     };
-    let peers = move |event| {
-        if let Ok(peers) = event_target_value(&event).parse::<usize>() {
-            navigate(&|params| params.peers = peers.clamp(*PEERS.start(), *PEERS.end()));
-        }
+
+    let count = NumberField::new("Peers", *PEERS.start() as u64, *PEERS.end() as u64, 0);
+    let seed = NumberField::new("Seed", 0, u64::MAX, 0);
+    effect(move || {
+        count.set(params.get().peers as u64);
+        seed.set(params.get().seed);
+    });
+    let change = move |_| {
+        navigate(&|params| {
+            params.peers = count.get().unwrap_or(params.peers);
+            params.seed = seed.get().unwrap_or(params.seed);
+        });
     };
-    let seed = move |event| {
-        if let Ok(seed) = event_target_value(&event).parse() {
-            navigate(&|params| params.seed = seed);
-        }
-    };
+    let has_count = move || params.get().has_peer_count();
     view! {
         <section aria-labelledby="simulator-title">
             <div class="title"><h2 id="simulator-title">"Simulator"</h2></div>
@@ -100,30 +109,25 @@ fn SettingsForm(params: Signal<SimulationParams>) -> impl IntoView {
                         {ScenarioName::ALL.map(|name| view! { <option value=name.to_string()>{name.to_string()}</option> }).collect_view()}
                     </select>
                 </label>
-                <label>
-                    "Peers"
-                    <input
-                        type="number"
-                        data-testid="peers"
-                        min=PEERS.start().to_string()
-                        max=PEERS.end().to_string()
-                        prop:value=move || params.get().peers.to_string()
-                        on:change=peers
-                    />
-                </label>
-                <label>
-                    "Seed"
-                    <input type="number" min="0" prop:value=move || params.get().seed.to_string() on:change=seed />
-                </label>
+                <div hidden=flag(move || !has_count()) on:change=change>{count.view()}</div>
+                <div on:change=change>{seed.view()}</div>
             </div>
-            <Commands lines=Signal::derive(move || vec![params.get().command()]) />
+            <p class="muted" hidden=flag(has_count)>
+                {text(move || format!("In this scenario, the seed chooses {} peers.", peers.get()))}
+            </p>
+            <Commands commands=Signal::derive(move || vec![Command::plain(params.get().command())]) />
         </section>
     }
 }
 
 /// The controls for publishing files and injecting faults.
 #[component]
-fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, params: Signal<SimulationParams>) -> impl IntoView {
+fn ActionPanel(
+    player: Player<Simulation>,
+    chosen: SelectedPeers,
+    params: Signal<SimulationParams>,
+    peers: Memo<usize>,
+) -> impl IntoView {
     let controls = player.controls;
     let is_over = move || controls.now.get() >= controls.end.get();
     let button = move |name: &'static str, action: ManualAction| {
@@ -132,15 +136,17 @@ fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, params: Signal
             <button type="button" aria-disabled=text(move || is_over().to_string()) on:click=click(act)>{name}</button>
         }
     };
-    let percent = RwSignal::new(30_u32);
-    let percent_button = move |name: fn(u32) -> String, action: fn(u32) -> ManualAction| {
-        let act = move |_| player.update(|run| run.act(action(percent.get_untracked())));
-        let name = text(move || name(percent.get()));
-        view! {
-            <button type="button" aria-disabled=text(move || is_over().to_string()) on:click=click(act)>{name}</button>
-        }
+    let percent = NumberField::new("Percentage", 1, 100, 30);
+    let percent_button = move |name: fn(&str) -> String, action: fn(u32) -> ManualAction| {
+        let act = move |_| {
+            if let Ok(percent) = untrack(|| percent.get()) {
+                player.update(|run| run.act(action(percent)));
+            }
+        };
+        let name = text(move || name(&percent.get::<u32>().map_or_else(|_| "?".to_owned(), |it| it.to_string())));
+        let is_off = text(move || (is_over() || percent.get::<u32>().is_err()).to_string());
+        view! { <button type="button" aria-disabled=is_off on:click=click(act)>{name}</button> }
     };
-    let change = move |event| percent.set(event_target_value(&event).parse().unwrap_or(0).min(100));
     // Frozen and killed peers cannot publish.
     let is_any_up = memo(move || {
         let is_up =
@@ -193,15 +199,12 @@ fn ActionPanel(player: Player<Simulation>, chosen: SelectedPeers, params: Signal
         <section aria-labelledby="deeds-title">
             <div class="title">
                 <h2 id="deeds-title">"Actions"</h2>
-                <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| peers_up(model, params.get().peers)))}</span>
+                <span class="muted" data-testid="peers-up">{text(move || controls.model.with(|model| peers_up(model, peers.get())))}</span>
             </div>
             <p data-tone="wait" data-testid="sim-faults">{faults}</p>
             <div class="deeds">
                 {button("Publish a file", ManualAction::Publish(None))}
-                <label>
-                    "Percentage "
-                    <input type="number" min="0" max="100" prop:value=move || percent.get().to_string() on:change=change />
-                </label>
+                {percent.view()}
                 {percent_button(|percent| format!("Kill {percent} %"), ManualAction::KillSome)}
                 {button("Restart killed peers", ManualAction::StartAll)}
                 {button("Partition into halves", ManualAction::Part)}

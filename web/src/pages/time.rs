@@ -23,7 +23,7 @@ use crate::components::dropdown::Choice;
 use crate::components::playback_screen::PlaybackScreen;
 use crate::components::player::Controls;
 use crate::components::reactive::{click, dynamic, effect, flag, memo, text};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::{Command, Curl};
 use crate::pages::requests::Throttle;
 use crate::pages::time::history::History;
 use crate::server_url;
@@ -161,8 +161,11 @@ impl History {
                 at_ms => day(at_ms),
             }
         });
-        let recording = format!("{}/recording?format={FLEET_VERSION}", server_url::api());
-        let lines = vec![format!("curl --compressed -o recording.json {}", format::quoted(&recording))];
+        let path = format!("/recording?format={FLEET_VERSION}");
+        let recording = format!("{}{path}", server_url::api());
+        let command = Signal::derive(move || {
+            vec![Command::download("Save the recording", "--compressed", &path, "recording.json")]
+        });
         view! {
             <span class="muted" data-testid="past-day">{day}</span>
             <a
@@ -182,7 +185,7 @@ impl History {
                 "Open recording"
                 <input type="file" class="hidden" accept=".json" data-testid="recording" on:change=open />
             </label>
-            <Curl lines=Signal::stored(lines) />
+            <Curl commands=command />
         }
     }
 

@@ -35,8 +35,8 @@ use crate::recent_frames::now_ms;
 use crate::rest::browser_error;
 use crate::rest::upload::{self, Progress, Running, Target, Terms, byte_count};
 use crate::session::Session;
-use crate::tasks;
 use crate::user::permissions;
+use crate::{sign_in, tasks};
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;
@@ -169,7 +169,7 @@ impl Uploads {
         let unload_listener = window_event_listener_untyped("beforeunload", move |event| {
             let is_wanted =
                 |job: &Job| !job.phase.with_untracked(|phase| matches!(phase, UploadPhase::Cancelled { .. }));
-            if uploads.jobs.with_value(|jobs| jobs.values().any(is_wanted)) {
+            if uploads.jobs.with_value(|jobs| jobs.values().any(is_wanted)) && !sign_in::is_leaving() {
                 event.prevent_default();
             }
         });
@@ -318,6 +318,8 @@ impl Uploads {
                 };
             }
             *version = latest;
+            // That version may be a directory.
+            job.needs_name_check = true;
         }
         self.is_open.set(true);
         if !self.is_tray_shown() {

@@ -9,10 +9,10 @@ use shared::ids::UserId;
 use shared::wire::rest::USER_HEADER;
 use wasm_bindgen::{JsCast, JsValue};
 use wasm_bindgen_futures::JsFuture;
-use web_sys::{File, Headers, Request, RequestInit, Response};
+use web_sys::{File, Headers, Request, RequestCache, RequestInit, Response};
 
 use crate::rest::browser_error;
-use crate::server_url;
+use crate::{server_url, sign_in};
 
 /// The server's limit on items per request.
 pub(crate) const LARGEST_PAGE: usize = 500;
@@ -45,6 +45,8 @@ impl ApiRequest {
     pub(super) fn without_user(method: &str, path: &str) -> Self {
         let init = RequestInit::new();
         init.set_method(method);
+        // After Back, a browser would otherwise answer from its cache, also for a user who has signed out since.
+        init.set_cache(RequestCache::NoCache);
         Self { path: path.to_owned(), init, headers: Vec::new(), is_retryable: method == "GET" }
     }
 
@@ -78,7 +80,11 @@ impl ApiRequest {
             return Ok(response);
         }
         let status = response.status();
-        Err(response_error(status, &text(&response).await.unwrap_or_default()))
+        let error = response_error(status, &text(&response).await.unwrap_or_default());
+        if error == RestError::SignedOut {
+            sign_in::open_form();
+        }
+        Err(error)
     }
 
     /// Sends the request and parses the response as one page of a list.

@@ -68,6 +68,7 @@ struct Sent {
     is_complete: bool,
     hash: Option<ContentHash>,
     body_bytes: u64,
+    has_lanes: bool,
 }
 
 impl Session {
@@ -253,7 +254,9 @@ impl Session {
                     if let Some(known) = &known {
                         fallback.narrow(known);
                     }
-                    self.recover(error, purpose, &mut retry).await?
+                    // A proxy that refuses a lane is no outage, so the attempt with one connection uses no retry.
+                    let is_free = sent.has_lanes && error.is_transient();
+                    self.recover(error, purpose, (!is_free).then_some(&mut retry)).await?
                 }
             };
             if let Some(result) = result {
@@ -263,12 +266,13 @@ impl Session {
         }
     }
 
-    /// Finds out what became of an upload that has failed with `error`. Returns `None` if another attempt is due.
+    /// Finds out what became of an upload that has failed with `error`. Returns `None` if another attempt is due, which
+    /// without `retry` is at once.
     async fn recover<T: DeserializeOwned>(
         &self,
         error: ClientError,
         purpose: Purpose<'_>,
-        retry: &mut Retry,
+        retry: Option<&mut Retry>,
     ) -> Result<Option<T>, ClientError> {
         if let Purpose::Publish(id) = purpose
             && (error.is_transient() || error.is_commit_in_progress())
@@ -276,6 +280,7 @@ impl Session {
         {
             return Ok(Some(published));
         }
+        let Some(retry) = retry else { return Ok(None) };
         // A proxy may hide the outcome. Each attempt sends the content again, so the time for retries limits them.
         let paused = if error.is_commit_in_progress() { retry.back_off(error).await } else { retry.pause(error).await };
         paused.map(|()| None)
@@ -307,6 +312,7 @@ impl Session {
         let refers = delta.as_ref().is_some_and(|delta| delta.known.count() > 0);
         let copy_time = Duration::from_secs(if refers { total / MIN_COPY_BYTES_PER_S } else { 0 });
         let Upload { body, lanes, mut sent, reader, guard } = body::start(Arc::clone(source), delta);
+        let has_lanes = !lanes.is_empty();
         let mut request = pin!(self.client.put(name, request, purpose, body, lanes, length));
         let mut progress = Progress::new("uploading");
         let response = loop {
@@ -322,8 +328,8 @@ impl Session {
         drop(guard);
         let body_bytes = sent.borrow().body_bytes;
         match reader.await? {
-            Ok(hash) => Ok((response, Sent { is_complete: true, hash, body_bytes })),
-            Err(TreeError::Output(_)) => Ok((response, Sent { is_complete: false, hash: None, body_bytes })),
+            Ok(hash) => Ok((response, Sent { is_complete: true, hash, body_bytes, has_lanes })),
+            Err(TreeError::Output(_)) => Ok((response, Sent { is_complete: false, hash: None, body_bytes, has_lanes })),
             Err(error) => Err(PublishError::Source(error)),
         }
     }

@@ -19,6 +19,14 @@ pub fn fold(text: &str) -> String {
     nfc(&folded).into_owned()
 }
 
+/// Returns a key that sorts names regardless of case and accents. A query for PostgreSQL repeats this rule.
+pub fn sort_key(text: &str) -> String {
+    if text.is_ascii() {
+        return text.to_ascii_lowercase();
+    }
+    fold(text).nfd().filter(|it| !('\u{300}'..='\u{36f}').contains(it)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

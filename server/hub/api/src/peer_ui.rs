@@ -13,7 +13,7 @@ use axum::{Json, Router};
 use grapevine_base::clock;
 use grapevine_base::events::Hub;
 use grapevine_base::shutdown::Tasks;
-use grapevine_base::unicode::fold;
+use grapevine_base::unicode::{fold, sort_key};
 use grapevine_blob::damage::BlobFault;
 use grapevine_blob::error::BlobError;
 use grapevine_p2p::peer::known_files::KnownFiles;
@@ -78,6 +78,7 @@ async fn me() -> Json<IdentityOut> {
         role: UserRole::Viewer,
         reads_only: true,
         authenticated: false,
+        session: false,
         no_experiments: true,
     })
 }
@@ -93,7 +94,8 @@ async fn files(
     let mut found = ui.known.which(is_wanted);
     match sort {
         FileOrder::Newest => {}
-        FileOrder::Name => found.sort_by_key(|update| update.name.to_ascii_lowercase()),
+        FileOrder::Updated => found.sort_by_key(|update| Reverse(update.stamp)),
+        FileOrder::Name => found.sort_by_cached_key(|update| sort_key(&update.name)),
         FileOrder::Largest => found.sort_by_key(|update| Reverse(update.size_bytes)),
     }
     let index = after.map(|after| found.iter().position(|update| update.file.as_str() == after));

@@ -54,6 +54,7 @@ use shared::gossip::catalogue::Catalogue;
 use shared::gossip::io::NodeEvent;
 use shared::gossip::trust::Trust;
 use shared::ids::{PeerId, Version};
+use shared::wire::census::Record;
 use shared::wire::fleet::{MachineCounts, RolloutCounts};
 use shared::wire::labels::Labels;
 use shared::wire::signed::SignedUpdate;
@@ -272,6 +273,11 @@ impl Fleet {
             NodeEvent::NeighbourDown { peer, .. } => self.0.roster.lock().set_neighbour(*peer, None),
             _ => {}
         }
+    }
+
+    /// Returns whether a census record has outlived its machine, which no view may then show.
+    pub fn is_gone(&self, record: &Record) -> bool {
+        self.0.roster.lock().is_gone(record)
     }
 
     /// Learns who may read a confidential version, before the version itself. `None` for an update that ends such

@@ -159,7 +159,7 @@ fn coordinate(hub: &Hub, stop: &StopSignal, run: &Mutex<LabRunOut>) {
     } else if stop.is_requested() {
         recorder.log("the run was stopped".to_owned());
     }
-    recorder.finish();
+    recorder.finish(stop.is_requested());
 }
 
 fn run_demos(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {
@@ -176,6 +176,7 @@ fn new_run(mut config: LabConfig) -> LabRunOut {
     LabRunOut {
         id: Uuid::now_v7().to_string(),
         state: LabState::Running,
+        stopped: false,
         config,
         log: Vec::new(),
         shared_log: Vec::new(),

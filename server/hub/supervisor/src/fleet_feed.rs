@@ -17,6 +17,7 @@ use shared::gossip::signatures::Verifier;
 use shared::gossip::stats::Stats;
 use shared::gossip::trust::Trust;
 use shared::ids::PeerId;
+use shared::wire::census::Record;
 use shared::wire::event::PeerState;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::status::{Digests, Hello};
@@ -32,6 +33,10 @@ struct SessionFeed(Session);
 impl HostRoster for FleetFeed {
     fn server(&self) -> PeerId {
         self.0.server()
+    }
+
+    fn is_gone(&self, record: &Record) -> bool {
+        self.0.is_gone(record)
     }
 
     fn accept(&self, connection: Connection) {

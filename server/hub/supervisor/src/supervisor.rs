@@ -14,7 +14,7 @@ use grapevine_base::shutdown::Tasks;
 use grapevine_base::transfer_policy::{Follow, TransferPolicy};
 use grapevine_deploy::deploy::Deployer;
 use grapevine_deploy::export::Exporter;
-use grapevine_fleet::Fleet;
+use grapevine_fleet::{Fleet, ForgetError};
 use grapevine_net::dial::{HostPort, hairpin, wildcard_to_loopback};
 use grapevine_net::pki::Cluster;
 use grapevine_p2p::fault_injection::FaultInjection;
@@ -135,6 +135,7 @@ enum Command {
     StartOrigin(Reply<()>),
     Leave(PeerId, Reply<()>),
     Forget(PeerId, Reply<()>),
+    Vacate(PeerId, Reply<()>),
     Kill(PeerId, Reply<()>),
     Rejoin(PeerId, Reply<PeerId>),
     Describe(PeerId, Reply<Option<oneshot::Receiver<PeerSaysOut>>>),
@@ -162,7 +163,8 @@ impl Supervisor {
         let (origin_at, content_at) = watch::channel(None);
         let (next_port, cluster) = (config.first_port, config.cluster.clone());
         let (peers, interner) = (BTreeMap::new(), Interner::default());
-        let (logs, publisher) = (PeerLoggers::default(), Arc::new(EventPublisher::new(hub.clone())));
+        let feed = Arc::new(FleetFeed(fleet.clone()));
+        let publisher = Arc::new(EventPublisher::new(hub.clone(), Some(feed.clone())));
         let faults = FaultInjection::new(hub.clone());
         let (shared_blobs, origin, tasks_of_peers) = (SharedBlobs::default(), None, tasks.clone());
         if let Some(contents) = &config.contents {
@@ -177,11 +179,11 @@ impl Supervisor {
             config,
             exporter,
             faults: faults.clone(),
-            fleet: Arc::new(FleetFeed(fleet.clone())),
+            fleet: feed,
             machine_name,
             advertise,
             hub,
-            logs,
+            logs: PeerLoggers::default(),
             publisher,
             tasks: tasks_of_peers,
             peers,
@@ -272,6 +274,20 @@ impl Supervisor {
         self.request(|reply| Command::Forget(peer, reply)).await
     }
 
+    /// Removes a machine from the roster and, if it is a stopped local peer, from this server. The next peer that starts
+    /// then takes over its data directory.
+    ///
+    /// # Errors
+    /// Fails if the machine is unknown or online, or the roster cannot be saved.
+    pub async fn forget_machine(&self, machine: PeerId) -> Result<(), ForgetError> {
+        let forgotten = self.fleet.forget(machine).await;
+        // A failed save is retried, and a supervisor that has stopped has no peers.
+        if matches!(forgotten, Ok(()) | Err(ForgetError::Store(_))) {
+            drop(self.request(|reply| Command::Vacate(machine, reply)).await);
+        }
+        forgotten
+    }
+
     /// Stops a peer without notifying its neighbours or flushing its state.
     ///
     /// # Errors
@@ -360,6 +376,10 @@ impl Actor {
                 Command::StartOrigin(reply) => drop(reply.send(self.start_origin().await)),
                 Command::Leave(peer, reply) => drop(reply.send(self.leave(peer).await)),
                 Command::Forget(peer, reply) => drop(reply.send(self.forget(peer).await)),
+                Command::Vacate(peer, reply) => {
+                    self.vacate(peer);
+                    drop(reply.send(Ok(())));
+                }
                 Command::Kill(peer, reply) => drop(reply.send(self.kill(peer).await)),
                 Command::Rejoin(peer, reply) => drop(reply.send(self.rejoin(peer).await)),
                 Command::Describe(peer, reply) => drop(reply.send(Ok(self.describe(peer)))),
@@ -565,11 +585,18 @@ impl Actor {
             let gone = spawn_blocking(move || remove_dir_atomically(&removed)).await;
             gone.map_err(io::Error::other).flatten().map_err(|source| SupervisorError::Forget { dir, source })?;
         }
-        self.peers.remove(&peer);
-        // The machine may be forgotten already, and a failed save is retried.
+        // The machine may never have reported, and a failed save is retried.
         drop(self.fleet.0.forget(peer).await);
-        self.hub.emit(Event::PeerForgotten { peer });
+        self.vacate(peer);
         Ok(())
+    }
+
+    /// Frees the slot of `peer`, unless that is running or not local.
+    fn vacate(&mut self, peer: PeerId) {
+        if self.peers.get(&peer).is_some_and(|slot| slot.handle.is_none()) {
+            self.peers.remove(&peer);
+            self.hub.emit(Event::PeerForgotten { peer });
+        }
     }
 
     async fn kill(&mut self, peer: PeerId) -> Result<(), SupervisorError> {

@@ -13,6 +13,7 @@ use grapevine_control::wire::status_message::{ToMachine, ToServer};
 use grapevine_net::connection::Connection;
 use grapevine_net::status_link::LinkError;
 use shared::ids::{ContentHash, FileId, PeerId};
+use shared::wire::census::Record;
 use shared::wire::seal::Opening;
 use shared::wire::status::{Digests, Hello};
 use shared::wire::update::FileUpdate;
@@ -25,6 +26,9 @@ pub type Uploads = Vec<(Upload, watch::Receiver<Arrival>)>;
 pub trait HostRoster: Debug + Send + Sync {
     /// Returns the ID of the server's origin peer.
     fn server(&self) -> PeerId;
+
+    /// Returns whether a census record has outlived its machine.
+    fn is_gone(&self, record: &Record) -> bool;
 
     /// Serves a remote machine's status connection.
     fn accept(&self, connection: Connection);

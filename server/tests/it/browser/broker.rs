@@ -19,7 +19,7 @@ mod slow {
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
         browser.wait_for_count("[data-testid='peer-row'][data-state='up']", 5).await;
         browser.click("[data-testid='learn']").await;
-        browser.click_button("Upload during a broker outage (needs RabbitMQ)").await;
+        crate::browser::lessons::choose(&browser, "Upload during a broker outage (needs RabbitMQ)").await;
         browser.wait_for_attribute("[data-testid='lesson']", "data-done", "0").await;
         rabbit.ctl(&["stop_app"]).await;
         browser.wait_for_attribute("[data-testid='lesson']", "data-done", "1").await;

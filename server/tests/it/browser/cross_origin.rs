@@ -27,13 +27,14 @@ async fn allowed_page_uploads_with_a_token_but_never_as_the_signed_in_user() {
              const body = new FormData();
              body.append('uploaded', new Blob(['text']), 'notes');
              const response = await fetch('{}/files', {{ method: 'POST', body, {options} }});
-             return [response.status, response.headers.get('etag'), response.headers.has('location')]",
+             return [response.status, ...['etag', 'idempotency-replayed'].map(name => response.headers.get(name))]",
             fleet.url
         )
     };
-    let with_token = upload(&format!("headers: {{ Authorization: 'Bearer {token}' }}"));
-    assert_eq!(browser.eval(&with_token).await, Ok(json!([201, "\"1\"", true])));
-    assert_eq!(browser.eval(&upload("")).await, Ok(json!([401, null, false])));
+    let with_token = upload(&format!("headers: {{ Authorization: 'Bearer {token}', 'Idempotency-Key': 'key' }}"));
+    assert_eq!(browser.eval(&with_token).await, Ok(json!([201, "\"1\"", null])));
+    assert_eq!(browser.eval(&with_token).await, Ok(json!([201, "\"1\"", "true"])));
+    assert_eq!(browser.eval(&upload("")).await, Ok(json!([401, null, null])));
     browser.eval(&upload("credentials: 'include', mode: 'no-cors'")).await.unwrap();
 
     let foreign = Browser::open(&format!("http://127.0.0.1:{other}")).await;

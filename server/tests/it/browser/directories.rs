@@ -231,9 +231,9 @@ mod slow {
         browser.click("#roll-back-1").await;
         browser.wait_for_text("rollback", "alice/app.conf v2").await;
         fleet.replace(&file, b"three").await;
+        browser.wait_for_text("notice", "alice/app.conf has changed, so the question has closed").await;
+        browser.wait_for_count("[data-testid='rollback']", 0).await;
         browser.find("#roll-back-2").await;
-        browser.click("[data-testid='roll-back-confirm']").await;
-        browser.wait_for_text("notice", "Could not roll back alice/app.conf: the name has changed").await;
         for outcome in ["published as v4", "app.conf is unchanged"] {
             browser.click("#roll-back-1").await;
             browser.click("[data-testid='roll-back-confirm']").await;

@@ -161,7 +161,7 @@ mod slow {
         browser.wait_for_text("peer-counters", "applied").await;
         browser.click("[data-testid='ripple']").await;
         browser.wait_for_text("lesson-done", "Lesson complete").await;
-        browser.click_button("A race condition and its fixes").await;
+        crate::browser::lessons::choose(&browser, "A race condition and its fixes").await;
         browser.wait_for_attribute("[data-testid='lesson']", "data-done", "0").await;
         browser.click_button("Close").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());
@@ -175,12 +175,12 @@ mod slow {
         browser.find("[data-testid='lab-run']").await;
         let packets = "[...document.querySelectorAll('.fields label')].find(label => /Items per producer/.test(label.textContent))";
         let change = format!(
-            "const field = {packets}.querySelector('input'); field.value = 1; field.dispatchEvent(new Event('change'))"
+            "const field = {packets}.querySelector('input'); field.value = 1; field.dispatchEvent(new Event('input'))"
         );
         // A run with one item could finish before the click that stops it.
         browser.click("[data-testid='lab-run']").await;
-        browser.click("[data-testid='lab-stop']").await;
-        browser.wait_for_text("lab-section", "Run finished").await;
+        browser.click_button("Stop").await;
+        browser.wait_for_text("lab-section", "The run was stopped").await;
         browser.eval(&change).await.unwrap();
         browser.click("[data-testid='lab-run']").await;
         browser.wait_for_text("lab-turns", "FIFO").await;

@@ -6,6 +6,16 @@ use crate::support::browser::Browser;
 
 const LESSON: &str = "[data-testid='lesson']";
 
+pub(super) async fn choose(browser: &Browser, lesson: &str) {
+    let script = format!(
+        "const menu = document.querySelector('.lessons select');
+         if (!menu) return false;
+         menu.value = [...menu.options].find(option => option.text.startsWith('{lesson}')).value;
+         return menu.dispatchEvent(new Event('change'))"
+    );
+    browser.wait_until(&script).await;
+}
+
 mod slow {
     use super::*;
 
@@ -16,7 +26,10 @@ mod slow {
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
         browser.wait_for_text("headline", "2 of 2 machines online").await;
         browser.click("[data-testid='learn']").await;
-        browser.click_button("Kill the first-hop peer").await;
+        choose(&browser, "Kill the first-hop peer").await;
+        browser.wait_for_text("lesson", "First upload a file").await;
+        fleet.upload("first.conf", b"v1").await;
+        browser.wait_for_text("file-way", "2 of 2 machines done").await;
         browser.wait_for_text("lesson", "kill -9").await;
 
         victim.kill();
@@ -42,7 +55,7 @@ mod slow {
         browser.wait_for_text("headline", "Not linked to any machines").await;
         browser.wait_for_text("link-help", "grapevine peer --peer 127.0.0.1:").await;
         browser.click("[data-testid='learn']").await;
-        browser.click_button("Partition and heal").await;
+        choose(&browser, "Partition and heal").await;
         browser.click_button("Start 2 local peers").await;
         browser.wait_for_text("headline", "2 of 2 machines online").await;
         browser.wait_for_count(".lesson-offer, .link-help", 0).await;

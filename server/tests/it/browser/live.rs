@@ -26,7 +26,7 @@ mod slow {
         let file = fleet.upload("app.conf", b"workers = 8").await;
         browser.wait_for_attribute(RIPPLE, "aria-current", "true").await;
         browser.wait_for_text("file-way", "1 of 3 machines done, 1 failed, 1 offline").await;
-        for expected in ["app.conf", "db-1", "edge-1"] {
+        for expected in ["db-1", "edge-1"] {
             browser.wait_for_text("upload-inspector", expected).await;
         }
         browser.wait_for_text("legend", "failed").await;

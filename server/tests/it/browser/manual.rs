@@ -54,5 +54,12 @@ async fn search_for_rollback_reaches_its_guide_behind_a_prefix() {
     wait_for_title(&browser, "How an upload travels").await;
     assert_eq!(browser.eval("return document.querySelector('main img').naturalWidth > 0").await.unwrap(), true);
     check_appearance(&browser, "picture").await;
-    assert_eq!(browser.console_errors().await, [""; 0]);
+
+    // Tables and pictures have inline styles, and a link to the dashboard is written for the default port.
+    for page in ["internals/benchmarks", "pictures/ripple.svg", "start/demo"] {
+        browser.open_tab(&format!("{origin}/vine/manual/{page}")).await;
+        assert_eq!(browser.console_errors().await, [""; 0], "{page}");
+    }
+    let link = browser.eval("return document.querySelector(`main a[href$='/ui/']`).href").await.unwrap();
+    assert_eq!(link, format!("{origin}/vine/ui/"));
 }

@@ -26,7 +26,7 @@ const BUTTONS: &str =
 pub(super) struct Shop {
     pub(super) workspace: Workspace,
     hooks: Hooks,
-    machines: Vec<Node>,
+    pub(super) machines: Vec<Node>,
 }
 
 impl Shop {

@@ -139,7 +139,7 @@ mod slow {
             let link = LongLink::open(0, fleet.port, fault).await;
             let content = random_bytes(seed, size_mib * MIB);
             workspace.write("app", &content);
-            workspace.run(&format!("push app --url http://{}", link.addr));
+            workspace.run(&format!("push app --retry-for 0 --url http://{}", link.addr));
 
             assert_eq!(link.count(LANE_HEADER), lanes, "{seed}");
             assert_eq!(link.count("PUT /names/app"), lanes.max(1) + usize::from(fault != Fault::None), "{seed}");

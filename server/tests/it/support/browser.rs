@@ -13,11 +13,15 @@ use thirtyfour::error::WebDriverResult;
 use thirtyfour::extensions::query::ElementQueryable;
 use thirtyfour::{
     By, CapabilitiesHelper, ChromeCapabilities, ChromiumLikeCapabilities, DesiredCapabilities, WebDriver, WebElement,
+    WindowHandle,
 };
 
 /// The first has the same engine as the full browsers, and starts with a quarter of their CPU time.
 const BROWSERS: [&str; 5] =
     ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
+
+/// Longer than the dashboard's own pause after an action, as an operating system's settings allow.
+const DOUBLE_CLICK_GAP: Duration = Duration::from_millis(700);
 
 /// A browser window. Closes when dropped.
 pub(crate) struct Browser {
@@ -149,6 +153,7 @@ impl Browser {
     /// Waits for a matching element and clicks it.
     pub(crate) async fn click(&self, selector: &str) {
         let polling = Polling::start();
+        let selector = &format!(":is({selector}):not([aria-busy='true'])");
         // Retry, because the element may be replaced or briefly covered.
         while let Err(error) = self.find(selector).await.click().await {
             assert!(polling.has_time(), "{selector:?} can't be clicked: {error}");
@@ -158,12 +163,58 @@ impl Browser {
 
     /// Waits for a visible button with exactly this label and clicks it.
     pub(crate) async fn click_button(&self, label: &str) {
-        let buttons = "[...document.querySelectorAll('button')]";
-        let is_meant = format!("button.checkVisibility() && button.textContent === {}", json!(label));
-        self.wait_until(&format!(
-            "const button = {buttons}.find(button => {is_meant}); button?.click(); return Boolean(button)"
-        ))
-        .await;
+        self.wait_until(&format!("const button = {}; button?.click(); return Boolean(button)", button(label))).await;
+    }
+
+    /// Clicks twice where the first button with this label is, slowly enough for the page to change in between.
+    pub(crate) async fn double_click(&self, label: &str) {
+        self.wait_until(&format!("return Boolean({})", button(label))).await;
+        let centre = format!(
+            "const button = {}; button.scrollIntoView({{ block: 'nearest' }});
+             const box = button.getBoundingClientRect(); return [box.x + box.width / 2, box.y + box.height / 2]",
+            button(label)
+        );
+        let centre = self.eval(&centre).await.unwrap();
+
+        for count in [1, 2] {
+            for kind in ["mousePressed", "mouseReleased"] {
+                let event =
+                    json!({"type": kind, "x": centre[0], "y": centre[1], "button": "left", "clickCount": count});
+                self.devtools("Input.dispatchMouseEvent", event).await;
+            }
+            tokio::time::sleep(DOUBLE_CLICK_GAP).await;
+        }
+    }
+
+    /// Opens `url` in a new tab, and returns the tab that was current.
+    pub(crate) async fn open_tab(&self, url: &str) -> WindowHandle {
+        let previous = self.switch_tab(self.driver.new_tab().await.unwrap()).await;
+        self.driver.goto(url).await.unwrap();
+        previous
+    }
+
+    /// Returns the tab that was current.
+    pub(crate) async fn switch_tab(&self, tab: WindowHandle) -> WindowHandle {
+        let previous = self.driver.window().await.unwrap();
+        self.driver.switch_to_window(tab).await.unwrap();
+        previous
+    }
+
+    pub(crate) async fn back(&self) {
+        self.driver.back().await.unwrap();
+    }
+
+    pub(crate) async fn forward(&self) {
+        self.driver.forward().await.unwrap();
+    }
+
+    pub(crate) async fn reload(&self) {
+        self.driver.refresh().await.unwrap();
+    }
+
+    pub(crate) async fn resize(&self, width: u32, height: u32) {
+        let metrics = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        self.devtools("Emulation.setDeviceMetricsOverride", metrics).await;
     }
 
     /// Clicks across the canvas until the JavaScript expression `chosen` is true. Node positions are not in the DOM.
@@ -268,6 +319,12 @@ impl Browser {
             Err(error) => error.to_string(),
         }
     }
+}
+
+/// Returns a JavaScript expression for the first button with this label that is visible, and has finished its last action.
+fn button(label: &str) -> String {
+    let is_meant = format!("it.checkVisibility() && it.ariaBusy !== 'true' && it.textContent === {}", json!(label));
+    format!("[...document.querySelectorAll('button')].find(it => {is_meant})")
 }
 
 /// Returns the first of these programs that can read the tests' files. A snap has its own temporary directory.

@@ -67,7 +67,7 @@ impl Rollout {
         match self {
             Self::Queued => "not on any machine yet".to_owned(),
             Self::Unknown => "status unknown".to_owned(),
-            Self::Counted(progress) => summary(&progress.counts),
+            Self::Counted(progress) => progress.counts.to_string(),
         }
     }
 }
@@ -86,7 +86,9 @@ impl Progress {
             .filter(|(_, machine)| !machine.stores_content && !machine.legacy && machine.addr.is_some());
         let holding = counts.holding.max(count(stored.len())).min(counts.expected);
         // Content implies the announcement, also on legacy and offline machines. `reached` includes skipped machines.
-        let informed = announced_count(&counts).max(holding).max(counts.reached.saturating_sub(counts.skipped));
+        let counted = announced_count(&counts).max(holding).max(counts.reached.saturating_sub(counts.skipped));
+        // The counts follow the machines' own events by a moment, at which a replay can pause.
+        let informed = counted.max(count(announced.len()).min(counts.expected));
         let is_downloading = holding < counts.expected && (counts.pending > 0 || counts.fetching > 0);
         Self {
             counts,
@@ -157,7 +159,7 @@ pub fn has_roster(overview: &Overview) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use shared::wire::fleet::RolloutState::{Done, Legacy, Offline, Skipped};
+    use shared::wire::fleet::RolloutState::{Done, Legacy, Offline, Pending, Skipped};
 
     use super::*;
     use crate::trace::testing::counts;
@@ -174,7 +176,16 @@ mod tests {
     }
 
     #[test]
-    fn summary_counts_only_expected_machines() {
-        assert_eq!(summary(&counts(&[Done, Offline, Skipped])), "1 of 2 machines done, 1 offline");
+    fn announcements_count_before_the_roster_has_counted_them() {
+        let progress = Progress::new(&Overview::new(10, true), counts(&[Pending; 7]), &[Some(3); 6], &[]);
+        assert_eq!(progress.announcement("machine"), "6 of 7 machines");
+    }
+
+    #[test]
+    fn only_a_trace_mentions_the_skipped_machines() {
+        let counts = counts(&[Done, Offline, Skipped]);
+        assert_eq!(summary(&counts), "1 of 2 machines done, 1 offline");
+        let trace = Rollout::Counted(Progress::new(&Overview::new(10, true), counts, &[], &[]));
+        assert_eq!(trace.summary(), "1 of 2 machines done, 1 offline, 1 skipped");
     }
 }

@@ -159,6 +159,9 @@ pub struct RunCount {
     #[schema(inline)]
     pub release: RunningOut,
     pub machines: u32,
+    /// How many of those are offline or stopped.
+    #[serde(default)]
+    pub absent: u32,
     /// The message with which its content was published.
     #[serde(default)]
     pub message: Option<String>,
@@ -207,13 +210,17 @@ impl FleetFacts {
     /// Sums up the machines, each with its ID and name.
     pub fn of<'a>(machines: impl Iterator<Item = (PeerId, &'a str, &'a MachineFacts)>) -> Self {
         let mut sum = Self::default();
-        let mut runs: BTreeMap<_, u32> = BTreeMap::new();
+        let mut runs: BTreeMap<_, (u32, u32)> = BTreeMap::new();
         let mut exceptions = Vec::new();
         for machine @ (.., facts) in machines {
             *sum.health.entry(facts.health).or_default() += 1;
             sum.held += u32::from(facts.held);
             sum.drifted += u32::from(facts.drifted);
-            facts.runs.iter().for_each(|release| *runs.entry(release).or_default() += 1);
+            for release in &facts.runs {
+                let (machines, absent) = runs.entry(release).or_default();
+                *machines += 1;
+                *absent += u32::from(matches!(facts.health, HealthState::Offline | HealthState::Stopped));
+            }
             exceptions.extend(facts.health.is_exception().then_some(machine));
         }
 
@@ -230,7 +237,7 @@ impl FleetFacts {
 
         sum.runs = runs
             .into_iter()
-            .map(|(release, machines)| RunCount { release: release.clone(), machines, message: None })
+            .map(|(release, (machines, absent))| RunCount { release: release.clone(), machines, absent, message: None })
             .collect();
         sum.runs.sort_by_cached_key(|RunCount { release, .. }| {
             (natural(&release.name), Reverse((release.version, release.candidate)))

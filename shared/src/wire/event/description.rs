@@ -38,9 +38,12 @@ impl Event {
                 let (peer, file) = (peer_name(peer), file_name(file));
                 format!("{peer} downloaded {held} of {file} v{version} at {rate}/s from {from}")
             }
-            Self::ContentHeld { peer, file, version, took_ms, owner: _ } => {
-                let took = took_ms.map(|ms| format!(" in {ms} ms")).unwrap_or_default();
-                format!("{} downloaded {} v{version}{took}", peer_name(peer), file_name(file))
+            Self::ContentHeld { peer, file, version, took_ms: Some(ms), owner: _ } => {
+                format!("{} downloaded {} v{version} in {ms} ms", peer_name(peer), file_name(file))
+            }
+            // A peer that starts reports what it has on disk.
+            Self::ContentHeld { peer, file, version, took_ms: None, owner: _ } => {
+                format!("{} has the content of {} v{version}", peer_name(peer), file_name(file))
             }
             Self::ContentWaits { peer, file, version, reason, owner: _ } => {
                 format!("{} cannot download {} v{version}: {reason}", peer_name(peer), file_name(file))
@@ -80,7 +83,7 @@ impl Event {
             Self::LabRace { result, run: _ } => {
                 format!("lab: race with {}: {} of {} increments lost", result.method, result.lost, result.expected)
             }
-            Self::LabFinished { run: _ } => "lab: run finished".to_owned(),
+            Self::LabFinished { run: _ } => "lab: run ended".to_owned(),
             Self::MachineChanged { machine, .. } => format!("machine {} is {}", machine.name, machine.state),
             Self::MachineForgotten { name, peer: _ } => format!("machine {name} was removed from the roster"),
             Self::RolloutChanged { file, version, counts } => match counts {

@@ -22,7 +22,7 @@ impl Overview {
     pub fn recall(&mut self, before: Self) {
         for (file, previous) in &before.files {
             if let Some(view) = self.files.get_mut(file) {
-                view.restore_history(previous);
+                view.restore_history(previous, |peer| before.is_remote(peer));
             }
         }
         if self.trails.is_empty() {

@@ -2,8 +2,8 @@
 
 use crate::layout::{Point, Polar, Size};
 
-/// Below this width, the pipeline runs downwards.
-const MIN_WIDE: f64 = 540.0;
+/// If a pipeline that runs to the right leaves the peers less than this radius, it may run downwards instead.
+const MIN_WIDE_RADIUS: f64 = 140.0;
 /// Space above and below the circle, for a mark and two lines of text.
 const VERTICAL_MARGIN: f64 = 58.0;
 /// Space beside the circle, for a mark and a caption such as `back on v1`.
@@ -39,8 +39,12 @@ pub(super) struct Frame {
 
 impl Frame {
     pub(super) fn fit(size: Size, contents: Contents) -> Self {
+        let [wide, tall] = [false, true].map(|is_tall| Self::oriented(size, contents, is_tall));
+        if wide.radius < MIN_WIDE_RADIUS && tall.radius > wide.radius { tall } else { wide }
+    }
+
+    fn oriented(size: Size, contents: Contents, is_tall: bool) -> Self {
         let scale = contents.text_scale;
-        let is_tall = size.width < MIN_WIDE;
         let step = if is_tall { TALL_STEP } else { (size.width * 0.075).max(WIDE_STEP * scale) };
         let pipeline = f64::from(contents.components) * step + PIPELINE_PADDING;
 
@@ -67,5 +71,19 @@ impl Frame {
     pub(super) fn component(&self, steps: u32) -> Polar {
         let padding = if self.is_tall { 0.0 } else { PIPELINE_PADDING };
         Polar { reach: self.radius + padding + f64::from(steps) * self.step, ..self.gate() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_keep_their_room_at_every_width() {
+        let contents = Contents { components: 4, peers: 5, longest_name: 6, text_scale: 1.0 };
+        for width in 440..=1400 {
+            let Frame { radius, .. } = Frame::fit(Size { width: width.into(), height: 500.0 }, contents);
+            assert!(radius >= 125.0, "{radius} at {width}");
+        }
     }
 }

@@ -10,10 +10,8 @@ pub enum Comparison {
     Newest,
     /// A version against its predecessor.
     Version(u64),
-    /// The user's choice, in either order.
+    /// The user's choice or a rollback, in either order.
     Between { from: u64, to: u64 },
-    /// `from` is the latest version when the confirmation opened.
-    Rollback { from: u64, to: u64 },
 }
 
 impl Comparison {
@@ -22,7 +20,7 @@ impl Comparison {
         match self {
             Self::Newest => (None, None),
             Self::Version(to) => (None, Some(to)),
-            Self::Between { from, to } | Self::Rollback { from, to } => (Some(from), Some(to)),
+            Self::Between { from, to } => (Some(from), Some(to)),
         }
     }
 
@@ -31,7 +29,7 @@ impl Comparison {
         match self {
             Self::Newest => String::new(),
             Self::Version(to) => format!("?to={to}"),
-            Self::Between { from, to } | Self::Rollback { from, to } => format!("?from={from}&to={to}"),
+            Self::Between { from, to } => format!("?from={from}&to={to}"),
         }
     }
 

@@ -64,13 +64,15 @@ pub fn runs(facts: &FleetFacts) -> AnyView {
     let has_names = facts.has_names();
     let of_name = |counts: &[RunCount]| {
         let newest = counts.iter().find(|it| !it.release.candidate).map(|it| it.release.version);
-        let segment = |RunCount { release, machines, .. }: &RunCount| {
+        let segment = |RunCount { release, machines, absent, .. }: &RunCount| {
             let kind = if Some(release.version) == newest { "newest" } else { "older" };
             let name = if has_names { printable(&release.name) + " " } else { String::new() };
-            (if release.candidate { "candidate" } else { kind }, name + &release.label(), *machines)
+            (if release.candidate { "candidate" } else { kind }, name + &release.label(), machines - absent)
         };
 
-        let mut segments: Vec<_> = counts.iter().map(segment).collect();
+        let mut segments: Vec<_> = counts.iter().filter(|it| it.machines > it.absent).map(segment).collect();
+        let absent = counts.iter().map(|it| it.absent).sum();
+        segments.extend((absent > 0).then(|| ("offline", "offline or stopped".to_owned(), absent)));
         let rest = facts.total().saturating_sub(counts.iter().map(|it| it.machines).sum());
         segments.extend((rest > 0).then(|| ("not started", "nothing".to_owned(), rest)));
         (bar(&segments), key(&segments)).into_any()

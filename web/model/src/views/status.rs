@@ -125,7 +125,8 @@ pub fn ledger(model: &Model) -> String {
     let counts = [
         Some(format!("{} acknowledged", format::counted(acknowledged, "change"))),
         // Only machines report the deliveries of an external bridge.
-        (overview.bridge.is_some() || delivered > 0).then(|| format!("{} delivered", format::grouped(delivered))),
+        (overview.bridge.is_some() || delivered > 0)
+            .then(|| format!("{} entered the overlay", format::grouped(delivered))),
         // Remote machines do not report duplicates.
         overview.has_local_peers().then(|| format!("{} dropped{scope}", format::counted(repeated, "duplicate"))),
     ];

@@ -1,4 +1,4 @@
-//! The panel that describes the upload whose ripple is shown.
+//! The panel beside the trace, which lists the machines that lack the file.
 
 use dashboard::route::{self, Tab};
 use dashboard::views;
@@ -21,9 +21,7 @@ pub(super) fn upload_inspector(session: Session, rollout: Fetched<DeliveryOut>, 
         <section class="upload-inspector" aria-label="Upload inspector" data-testid="upload-inspector" hidden=is_hidden>
             {part(move || rollout.status("the delivery"))}
             {part(move || rollout.map(views::inspector::upload::overview))}
-            <div class="title" hidden=flag(move || file.with(Option::is_none))>
-                <a class="button quiet" href=text(move || file.get().map(page).unwrap_or_default())>"Open the file"</a>
-            </div>
+            <a hidden=flag(move || file.with(Option::is_none)) href=text(move || file.get().map(page).unwrap_or_default())>"Open the file"</a>
         </section>
     }
     .into_any()

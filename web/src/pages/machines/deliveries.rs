@@ -1,16 +1,16 @@
 //! The list of deliveries. For admins and viewers it covers every owner's files.
 
-use dashboard::{format, views};
+use dashboard::views;
 use grapevine_control::wire::delivery::DeliveryOut;
 use leptos::prelude::*;
 use shared::wire::overview::Overview;
 
 use crate::components::reactive::{click, flag, keyed, memo, part, text};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::{Command, Curl};
 use crate::refetch::{Fetched, refetch_on_fleet_change};
+use crate::rest;
 use crate::rest::fleet::Page;
 use crate::session::Session;
-use crate::{rest, server_url};
 
 const INCOMPLETE: &str = "limit=20&complete=false&expected=true";
 const ALL: &str = "limit=20";
@@ -47,12 +47,11 @@ pub(super) fn panel(session: Session, is_shown: Memo<bool>) -> AnyView {
     let entries = |page: &Page<DeliveryOut>| page.items.iter().map(|it| (it.id.clone(), it.clone())).collect();
     let roster = memo(move || session.model.with(|model| model.overview().map(Overview::machine_counts)));
     let item = move |delivery: &DeliveryOut| views::delivery::item(delivery, &roster.get().unwrap_or_default());
-    let command = Signal::derive(move || {
-        vec![format!("curl {}", format::quoted(&format!("{}/rollouts?{}", server_url::api(), query.get())))]
-    });
+    let command =
+        Signal::derive(move || vec![Command::curl("List the deliveries", "", &format!("/rollouts?{}", query.get()))]);
     view! {
         <section aria-labelledby="rollouts-title" data-testid="rollouts">
-            <div class="title"><h2 id="rollouts-title">"Deliveries"</h2><Curl lines=command /></div>
+            <div class="title"><h2 id="rollouts-title">"Deliveries"</h2><Curl commands=command /></div>
             <div class="deeds">
                 <div class="segments">{choice("Incomplete", INCOMPLETE)}{choice("All files", ALL)}</div>
             </div>

@@ -9,6 +9,7 @@ use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::ev::SubmitEvent;
 use leptos::prelude::*;
 use shared::ids::PeerId;
+use shared::wire::event::PeerState;
 use shared::wire::fleet::MachineState;
 
 use super::Roster;
@@ -16,13 +17,13 @@ use crate::components::confirm::{confirmed, on_escape};
 use crate::components::focus;
 use crate::components::list_controls::text_field;
 use crate::components::reactive::{click, flag, memo, part, rows, text};
-use crate::components::shell_commands::Curl;
-use crate::pages::remedies;
+use crate::components::shell_commands::{Command, Curl, curl_for};
 use crate::pages::requests::RequestScope;
+use crate::pages::{local_peers, remedies};
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_events};
 use crate::session::Session;
-use crate::{rest, server_url, user};
+use crate::{rest, user};
 
 const DRAIN_CONSEQUENCE: &str =
     "The machine takes its services out of use in their turns, and keeps those turns until you undrain it.";
@@ -33,9 +34,10 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
     let can_forget = memo(move || {
         user::permissions().admin && machine.get().is_some_and(|machine| machine.state != MachineState::Online)
     });
-    let commands = Signal::derive(move || {
-        let url = format!("{}/machines/{id}", server_url::api());
-        [format!("curl {url}")].into_iter().chain(can_forget.get().then(|| format!("curl -X DELETE {url}"))).collect()
+    let local_state = memo(move || {
+        let state = session.model.with(|model| Some(model.overview()?.peers.get(&id)?.state));
+        // The panel only brings a local peer back. The Live view stops one.
+        state.filter(|state| matches!(state, PeerState::Killed | PeerState::Left)).unwrap_or(PeerState::Unknown)
     });
     let label = move |peer: &PeerId| session.model.with_untracked(|model| model.peer_label(peer));
     let deployments = Fetched::<Vec<ReleaseOut>>::new();
@@ -56,7 +58,7 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
             <div class="title">
                 <h2 id="machine-title" class="name" tabindex="-1">{text(move || name.get())}</h2>
                 <button type="button" on:click=click(|_| close())>"Close"</button>
-                <Curl lines=commands />
+                {curl_for("Show the machine", format!("/machines/{id}"))}
             </div>
             {part(move || deployments.status("the deployments"))}
             {part(move || deployments.map(|releases| views::releases::deployments(releases, &defined())))}
@@ -64,7 +66,7 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
             {remedies::of_wait(session, memo(move || machine.get()?.drain?.wait))}
             {drain_button(session, id, machine)}
             <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>
-            <div hidden=flag(move || !can_forget.get())>{forget_button(session, id, name)}</div>
+            <div class="deeds" hidden=flag(move || !can_forget.get())>{local_peers::buttons(session, id, local_state)}{forget_button(session, id, name)}</div>
         </section>
     }
     .into_any()
@@ -159,6 +161,7 @@ fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
             </p>
             <button type="button" class="danger" on:click=click(forget)>"Forget machine"</button>
             <button type="button" id="forget-cancel" on:click=click(move |_| ask(false))>"Cancel"</button>
+            <Curl commands=Signal::derive(move || vec![Command::curl("Forget the machine", "-X DELETE", &format!("/machines/{id}"))]) />
         </div>
     }
     .into_any()

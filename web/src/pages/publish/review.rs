@@ -9,11 +9,15 @@ use dashboard::releases::{describe_policy, named};
 use dashboard::views;
 use grapevine_control::publish_rules::{former_readers_warning, no_readers_warning};
 use grapevine_control::secrets::{self, Reason, Secret, has_secret_name};
+use grapevine_control::wire::machine::MachineOut;
+use grapevine_control::wire::order::DrainState;
+use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::releases::DiffOut;
 use leptos::prelude::*;
 use shared::format::printable;
 use shared::ids::UserId;
+use shared::wire::fleet::MachineState;
 use shared::wire::labels::Labels;
 use shared::wire::names::EntryOut;
 use shared::wire::rest::FileOut;
@@ -37,9 +41,8 @@ pub(super) struct Review {
     pub(super) upload: Option<(File, DiffOut)>,
     /// The terms without `message` and `again`, which can change after the review.
     pub(super) terms: Terms,
-    /// The machines that deploy the name, may read it and are not held.
-    machines: Vec<String>,
-    held: Vec<String>,
+    /// Says where the content goes live, and where it does not.
+    audience: String,
     warnings: Vec<String>,
 }
 
@@ -64,10 +67,8 @@ impl Review {
             warnings.extend(former.and_then(|former| former_readers_warning(former, entered)));
         }
         let readers = entered.as_ref().or(former);
-        let reading = deployers.iter().filter(|it| readers.is_none_or(|readers| it.labels.has_all(readers)));
-        let names =
-            |is_held| reading.clone().filter(|it| it.hold.is_some() == is_held).map(|it| it.name.clone()).collect();
-        let [machines, held] = [false, true].map(names);
+        let reading: Vec<_> =
+            deployers.iter().filter(|it| readers.is_none_or(|readers| it.labels.has_all(readers))).collect();
 
         let (file, secrets) = match source {
             Source::Version(_) => (None, Vec::new()),
@@ -98,23 +99,21 @@ impl Review {
             upload = Some((file.clone(), rest::releases::preview(owner, name, &file, &terms).await?));
         }
         let supersedes = release.as_ref().and_then(|release| Some(release.open_stages()?.content_hash.clone()));
-        Ok(Self { destination, upload, terms: Terms { supersedes, ..terms }, machines, held, warnings })
+
+        let is_unchanged = |latest: &&FileOut| match (source, &upload) {
+            (Source::Version(file), _) => file.content_hash == latest.content_hash,
+            (_, upload) => upload.as_ref().is_some_and(|(_, diff)| diff.added + diff.removed + diff.changed == 0),
+        };
+        let audience = match latest.as_ref().filter(is_unchanged) {
+            Some(latest) => format!("v{} already has this content, so nothing new goes live.", latest.version),
+            None if deployers.is_empty() => "No machine deploys this name.".to_owned(),
+            None => audience(&reading, release.as_ref().and_then(|release| release.policy.as_ref())),
+        };
+        Ok(Self { destination, upload, terms: Terms { supersedes, ..terms }, audience, warnings })
     }
 
     pub(super) fn view(&self) -> AnyView {
-        let Destination { owner, name, release, deployers, .. } = &self.destination;
-        let policy = release.as_ref().and_then(|release| release.policy.as_ref());
-        let manner =
-            policy.map_or_else(|| "all at once".to_owned(), |policy| format!("in {}", describe_policy(policy)));
-        let audience = match self.machines.len() {
-            0 if deployers.is_empty() => "No machine deploys this name.".to_owned(),
-            0 if !self.held.is_empty() => "Goes live on no machine.".to_owned(),
-            0 => "None of the machines that deploy this name could read it.".to_owned(),
-            count => {
-                format!("Goes live on {} ({}), {manner}.", counted(count as u64, "machine"), named(&self.machines))
-            }
-        };
-        let held = (!self.held.is_empty()).then(|| format!(" {} held: {}.", self.held.len(), named(&self.held)));
+        let Destination { owner, name, release, .. } = &self.destination;
         let open = release.as_ref().and_then(ReleaseOut::open_stages);
         let replaced = open.map(|stages| format!("This aborts the open rollout of v{}", stages.version));
         let drifted = release.as_ref().map(|release| release.drifted).filter(|count| *count > 0);
@@ -128,13 +127,39 @@ impl Review {
             (_, Some(release)) => format!("Replaces {owner}/{name} v{}", release.version),
         };
         view! {
-            <p role="status"><strong>{audience}</strong>{held}</p>
+            <p role="status"><strong>{self.audience.clone()}</strong></p>
             <ul class="warnings" data-testid="publish-warnings">{warnings.collect::<Vec<_>>()}</ul>
             <h3>{printable(&title)}</h3>
             {self.upload.as_ref().map(|(_, diff)| views::diff::changes(diff))}
         }
         .into_any()
     }
+}
+
+/// Describes what becomes of new content on the `machines` that deploy the name and may read it.
+fn audience(machines: &[&MachineOut], policy: Option<&Policy>) -> String {
+    if machines.is_empty() {
+        return "None of the machines that deploy this name could read it.".to_owned();
+    }
+    let obstacle = |machine: &MachineOut| match machine {
+        MachineOut { hold: Some(_), .. } => Some("held"),
+        MachineOut { state: MachineState::Offline | MachineState::Stopped, .. } => Some("offline"),
+        MachineOut { drain: Some(drain), .. } if drain.state != DrainState::Undraining => Some("drained"),
+        _ => None,
+    };
+    let names =
+        |wanted| machines.iter().filter(|it| obstacle(it) == wanted).map(|it| it.name.clone()).collect::<Vec<_>>();
+
+    let manner = policy.map_or_else(|| "all at once".to_owned(), |policy| format!("in {}", describe_policy(policy)));
+    let mut sentences = vec![match names(None).as_slice() {
+        [] => "Goes live on no machine for now.".to_owned(),
+        ready => format!("Goes live on {} ({}), {manner}.", counted(ready.len() as u64, "machine"), named(ready)),
+    }];
+    for word in ["offline", "drained", "held"] {
+        let others = names(Some(word));
+        sentences.extend((!others.is_empty()).then(|| format!("{} {word}: {}.", others.len(), named(&others))));
+    }
+    sentences.join(" ")
 }
 
 /// Lists the whole of a directory, with its root.

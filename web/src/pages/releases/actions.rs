@@ -85,14 +85,9 @@ fn subject(release: &ReleaseOut) -> (String, bool) {
 }
 
 /// `home` is the ID of the element that gets the focus back.
-pub(super) fn confirmation(
-    page: NamePage,
-    action: Action,
-    pending: RwSignal<Option<Action>>,
-    home: &'static str,
-) -> AnyView {
+pub(super) fn confirmation(page: NamePage, action: Action, home: &'static str) -> AnyView {
     let close = move || {
-        pending.set(None);
+        page.question.set(None);
         focus::when_lost(move || focus::by_id(home));
     };
     let asked = untrack(|| page.release.map(subject));

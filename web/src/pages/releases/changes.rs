@@ -11,7 +11,7 @@ use grapevine_control::wire::releases::DiffOut;
 use leptos::ev::Event;
 use leptos::prelude::*;
 
-use super::state::NamePage;
+use super::state::{NamePage, Question};
 use crate::components::focus;
 use crate::components::reactive::{dynamic, effect, flag, memo, rows, text};
 use crate::pages::requests::RequestScope;
@@ -21,20 +21,30 @@ use crate::rest;
 const TITLE_ID: &str = "changes-title";
 
 pub(super) fn show(page: NamePage, comparison: Comparison) {
+    if let Some(Question::RollbackTo(_)) = page.question.get_untracked() {
+        page.question.set(None);
+    }
     page.comparison.set(comparison);
     focus::by_id(TITLE_ID).iter().for_each(focus::focus);
 }
 
 pub(super) fn ask_rollback(page: NamePage, to: u64) {
-    if let Some(from) = untrack(|| page.release.map(|release| release.version)) {
-        show(page, Comparison::Rollback { from, to });
-    }
+    page.question.set(Some(Question::RollbackTo(to)));
+    focus::by_id(TITLE_ID).iter().for_each(focus::focus);
 }
 
 pub(super) fn section(page: NamePage) -> AnyView {
+    let pending = memo(move || match page.question.get()? {
+        Question::RollbackTo(to) if page.offers(Control::RollBack) => Some(to),
+        _ => None,
+    });
+    let comparison = memo(move || match pending.get().zip(page.release.map(|release| release.version)) {
+        Some((to, from)) => Comparison::Between { from, to },
+        None => page.comparison.get(),
+    });
     // The query and, if the next change can alter the result, what identifies the present one.
     let wanted = memo(move || {
-        let comparison = page.comparison.get();
+        let comparison = comparison.get();
         let request = |release: &ReleaseOut| {
             let change = (release.changed_at.clone(), release.open_stages().is_some());
             release.may_download.then(|| (comparison.query(), comparison.can_change(release.version).then_some(change)))
@@ -67,23 +77,19 @@ pub(super) fn section(page: NamePage) -> AnyView {
         };
         view! { <p class="muted" role="status">{message}</p> }.into_any()
     };
-    let pending = move || match page.comparison.get() {
-        Comparison::Rollback { from, to } if page.offers(Control::RollBack) => vec![(from, to)],
-        _ => Vec::new(),
-    };
-    let confirmation = move |(_, to)| {
+    let confirmation = move |to| {
         let close = move |_| show(page, Comparison::Newest);
         rollback::confirmation(page.session, (page.owner(), page.id.get_value()), Some(to), close)
     };
     let shown = memo(move || match &*diff.read() {
         Some(Ok(diff)) => (diff.from, diff.to),
-        Some(Err(_)) | None => page.comparison.get().versions(),
+        Some(Err(_)) | None => comparison.get().versions(),
     });
     view! {
         <section class="release-changes" aria-labelledby=TITLE_ID>
             <h3 id=TITLE_ID tabindex="-1">{text(title)}</h3>
-            <div hidden=flag(move || !page.may_download() || !pending().is_empty())>{pickers(page, shown)}</div>
-            {rows(pending, |versions| format!("{versions:?}"), confirmation)}
+            <div hidden=flag(move || !page.may_download() || pending.get().is_some())>{pickers(page, shown)}</div>
+            {rows(move || Vec::from_iter(pending.get()), u64::to_string, confirmation)}
             {dynamic(body)}
         </section>
     }

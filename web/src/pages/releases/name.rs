@@ -4,7 +4,7 @@ use dashboard::releases::locks::Artifact;
 use dashboard::releases::machines::Machine;
 use dashboard::releases::rights::Control;
 use dashboard::releases::{describe_policy, qualified, sole_service};
-use dashboard::{format, route, views};
+use dashboard::{route, views};
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::rollout::StagesState;
 use grapevine_control::wire::service_status::ServiceStatus;
@@ -18,16 +18,16 @@ use shared::wire::rest::FileOut;
 use super::locks::Locks;
 use super::state::NamePage;
 use super::{changes, history, operation, operations, overview, policy};
-use crate::components::file_row::is_directory;
+use crate::components::file_row::local_name;
 use crate::components::focus;
 use crate::components::reactive::{click, effect, flag, memo, part, rows, text};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::curl_for;
 use crate::pages::uploads::{Draft, Source, Uploads};
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_events};
 use crate::rest::releases::Topic;
 use crate::session::Session;
-use crate::{rest, server_url, tasks};
+use crate::{rest, tasks};
 
 const TITLE_ID: &str = "release-title";
 
@@ -52,7 +52,7 @@ pub(super) fn page(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseO
         let kind = views::releases::kind(release, service.read().as_ref());
         view! { <span class="name">{qualified(release)}</span>" "<span class="muted">{views::releases::versions(release)}</span>{kind} }
     };
-    let url = format!("{}{}", server_url::api(), rest::file_path(file.as_str()));
+    let curl = curl_for("Show the artifact's state", format!("{}/release", rest::file_path(file.as_str())));
     view! {
         <article class="release" aria-labelledby=TITLE_ID>
             <section>
@@ -64,7 +64,7 @@ pub(super) fn page(session: Session, uploads: Uploads, all: Fetched<Vec<ReleaseO
                         {locks.buttons()}
                         {controls(page, uploads, is_editing)}
                     </div>
-                    <Curl lines=Signal::stored(vec![format!("curl {}", format::quoted(&format!("{url}/release")))]) />
+                    {curl}
                 </div>
                 {part(move || page.release.status("this name"))}
                 {part(move || is_editing.get().then(|| policy::form(page, is_editing)))}
@@ -128,8 +128,7 @@ fn download(page: NamePage) {
     let Some(file) = untrack(|| latest(page)).filter(|_| page.session.may_act()) else { return };
     let owner = page.owner();
     let path = format!("{}?version={}", rest::file_path(&file.id), file.version);
-    let name = file.filename.rsplit('/').next().unwrap_or_default();
-    let name = if is_directory(&file) { format!("{name}.tar") } else { name.to_owned() };
+    let name = local_name(&file);
     let done = printable(&format!("Downloading {}/{} v{}.", file.owner_id, file.filename, file.version));
     tasks::spawn(async move {
         page.session.report(rest::files::start_download(&owner, &path, &name).await, done);

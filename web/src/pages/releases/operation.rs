@@ -12,7 +12,7 @@ use leptos::prelude::*;
 
 use super::actions::{Action, confirmation};
 use super::overview::Facts;
-use super::state::NamePage;
+use super::state::{NamePage, Question};
 use crate::components::focus;
 use crate::components::reactive::{Flag, click, flag, memo, part, rows};
 use crate::pages::{remedies, rollback};
@@ -31,15 +31,13 @@ pub(super) fn panel(session: Session, facts: Facts, page: Option<NamePage>, home
         Some(line.as_ref().map_or_else(|| view! { <p class="lead">"None yet"</p> }.into_any(), views::facts::lead))
     };
 
-    let pending = RwSignal::new(None);
-    let is_undoing = RwSignal::new(false);
     let wait = memo(move || facts.read().as_ref()?.operation.as_ref()?.wait.clone());
     view! {
         <div class="title">
             <div><h3>"Operation"</h3>{part(lead)}</div>
-            {page.map(|page| controls(page, facts, pending, is_undoing, home))}
+            {page.map(|page| controls(page, facts, home))}
         </div>
-        {page.map(|page| confirmations(page, pending, is_undoing, home))}
+        {page.map(|page| question(page, home))}
         {remedies::of_wait(session, wait)}
         {page.map(details)}
     }
@@ -66,13 +64,7 @@ fn details(page: NamePage) -> AnyView {
     .into_any()
 }
 
-fn controls(
-    page: NamePage,
-    facts: Facts,
-    pending: RwSignal<Option<Action>>,
-    is_undoing: RwSignal<bool>,
-    home: &'static str,
-) -> AnyView {
+fn controls(page: NamePage, facts: Facts, home: &'static str) -> AnyView {
     let state = memo(move || page.release.map(|it| it.stages.as_ref().map(|stages| stages.state)).flatten());
     let is_open = move || matches!(state.get(), Some(StagesState::Running | StagesState::Paused));
     let is_aborted = move || state.get() == Some(StagesState::Aborted);
@@ -82,7 +74,7 @@ fn controls(
     };
     let ask = move |action: Action, label: &'static str, is_offered: Flag| {
         let is_hidden = flag(move || !is_offered() || !page.offers(action.control()));
-        view! { <button type="button" hidden=is_hidden on:click=click(move |_| pending.set(Some(action)))>{label}</button> }
+        view! { <button type="button" hidden=is_hidden on:click=click(move |_| page.question.set(Some(Question::Action(action))))>{label}</button> }
     };
 
     // A candidate is not rolled back, but aborted or discarded.
@@ -90,7 +82,7 @@ fn controls(
     let has_failed =
         move || facts.read().iter().flat_map(|it| &it.operation).any(|it| it.state == OperationState::Failed);
     let undo = move |_| {
-        is_undoing.set(true);
+        page.question.set(Some(Question::Rollback));
         focus::soon(rollback::CANCEL_ID);
     };
     let may_steer = memo(move || page.offers(Control::Steer));
@@ -128,21 +120,16 @@ fn pace_button(
     view! { <button type="button" class="primary" on:click=click(send)>{label}</button> }.into_any()
 }
 
-fn confirmations(
-    page: NamePage,
-    pending: RwSignal<Option<Action>>,
-    is_undoing: RwSignal<bool>,
-    home: &'static str,
-) -> AnyView {
+fn question(page: NamePage, home: &'static str) -> AnyView {
     let close = move |_| {
-        is_undoing.set(false);
+        page.question.set(None);
         focus::soon(home);
     };
-    let undo = move |()| rollback::confirmation(page.session, (page.owner(), page.id.get_value()), None, close);
-    let asks_to_undo = move || is_undoing.get() && page.offers(Control::RollBack);
-    view! {
-        {rows(move || Vec::from_iter(pending.get()), |action| format!("{action:?}"), move |action| confirmation(page, action, pending, home))}
-        {rows(move || Vec::from_iter(asks_to_undo().then_some(())), |()| String::new(), undo)}
-    }
-    .into_any()
+    let ask = move |question| match question {
+        Question::Action(action) => confirmation(page, action, home),
+        Question::Rollback => rollback::confirmation(page.session, (page.owner(), page.id.get_value()), None, close),
+        Question::RollbackTo(_) => ().into_any(),
+    };
+    let open = move || page.question.get().filter(|it| *it != Question::Rollback || page.offers(Control::RollBack));
+    rows(move || Vec::from_iter(open()), |question| format!("{question:?}"), ask)
 }

@@ -5,12 +5,13 @@ use dashboard::problems::{self, Problem, Repair};
 use dashboard::releases::Tone;
 use leptos::prelude::*;
 
+use crate::components::action::{ActionButton, request};
 use crate::components::list_controls::{PAGE_ROWS, show_more};
-use crate::components::reactive::{click, flag, keyed, memo, part};
+use crate::components::reactive::{flag, keyed, memo, part, text};
 use crate::components::row_order::RowOrder;
 use crate::findings::Findings;
+use crate::rest;
 use crate::session::{self, Session};
-use crate::{rest, server_url, tasks};
 
 pub(super) fn page(session: Session, findings: Findings) -> AnyView {
     let all = memo(move || {
@@ -43,15 +44,8 @@ pub(super) fn page(session: Session, findings: Findings) -> AnyView {
 
 fn describe(session: Session, Problem { tone, subject, reason, action: (label, href), repair }: Problem) -> AnyView {
     let button = repair.map(|Repair { path, label, done }| {
-        let send = click(move |_| {
-            if session.may_act() {
-                tasks::spawn(async move {
-                    session.report(rest::repair(path, &session.user.get_untracked()).await, done.to_owned());
-                });
-            }
-        });
-        let curl = format!("curl -X POST {}{path}", server_url::api());
-        view! { <button type="button" class="needs-admin" title=curl data-testid=path on:click=send>{label}</button> }
+        let send = request(move |user| async move { rest::repair(path, &user).await.map(|()| done.to_owned()) });
+        view! { <ActionButton session=session label=text(move || label) request=send class="needs-admin" testid=path /> }
     });
     view! {
         <p>

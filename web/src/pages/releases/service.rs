@@ -4,7 +4,7 @@ use dashboard::api::RestError;
 use dashboard::releases::locks::Artifact;
 use dashboard::releases::machines::Machine;
 use dashboard::releases::services::{self, Change, NameHistory};
-use dashboard::{format, route, views};
+use dashboard::{route, views};
 use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::release_status::ReleaseOut;
 use grapevine_control::wire::service_status::ServiceStatus;
@@ -18,12 +18,12 @@ use super::{operation, operations, overview};
 use crate::components::focus;
 use crate::components::list_controls::{PAGE_ROWS, show_more};
 use crate::components::reactive::{flag, keyed, memo, part, rows};
-use crate::components::shell_commands::Curl;
+use crate::components::shell_commands::curl_for;
 use crate::recent_frames::age_s;
 use crate::refetch::{Fetched, refetch_on_events, refetch_on_fleet_change};
 use crate::rest::releases::Topic;
 use crate::session::Session;
-use crate::{rest, server_url, user};
+use crate::{rest, user};
 
 const TITLE_ID: &str = "service-title";
 
@@ -104,7 +104,7 @@ pub(super) fn page(session: Session, all: Fetched<Vec<ReleaseOut>>, name: &str) 
     };
     let operation = rows(move || vec![subject.get()], |file| format!("{file:?}"), panel).into_any();
 
-    let url = format!("{}{}", server_url::api(), rest::services::path(name));
+    let curl = curl_for("Show the service's state", rest::services::path(name));
     view! {
         <article class="release" aria-labelledby=TITLE_ID>
             <section>
@@ -112,7 +112,7 @@ pub(super) fn page(session: Session, all: Fetched<Vec<ReleaseOut>>, name: &str) 
                 <div class="title">
                     <h2 id=TITLE_ID tabindex="-1"><span class="muted">"Service "</span><span class="name">{printable(name)}</span></h2>
                     <div class="deeds">{overview::restart(session, page.status)}{locks.buttons()}</div>
-                    <Curl lines=Signal::stored(vec![format!("curl {}", format::quoted(&url))]) />
+                    {curl}
                 </div>
                 {part(move || page.status.status("this service"))}
                 {locks.panel(true)}

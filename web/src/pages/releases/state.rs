@@ -8,10 +8,21 @@ use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, UserId};
 
+use super::actions::Action;
 use crate::refetch::{Fetched, refetch};
 use crate::rest::fleet::Page;
 use crate::session::Session;
 use crate::{rest, tasks, user};
+
+/// What a page asks the user to confirm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Question {
+    Action(Action),
+    /// To the version of the server's plan.
+    Rollback,
+    /// Shown beside the changes that it would make.
+    RollbackTo(u64),
+}
 
 /// The state of the page. Copies share it.
 #[derive(Clone, Copy)]
@@ -21,6 +32,8 @@ pub(super) struct NamePage {
     pub(super) release: Fetched<ReleaseOut>,
     pub(super) history: Fetched<Page<VersionOut>>,
     pub(super) comparison: RwSignal<Comparison>,
+    /// A new question replaces the open one.
+    pub(super) question: RwSignal<Option<Question>>,
     /// Counts the user's requests. Each is followed by a refresh.
     requests: RwSignal<u32>,
 }
@@ -34,6 +47,7 @@ impl NamePage {
             release: Fetched::new(),
             history: Fetched::new(),
             comparison: RwSignal::new(Comparison::Newest),
+            question: RwSignal::new(None),
             requests: RwSignal::new(0),
         };
         let input = move || (!document().hidden()).then(|| page.requests.get());

@@ -7,6 +7,7 @@ use leptos::prelude::*;
 use shared::wire::rest::FileOut;
 
 use super::{Job, Uploads, next_version};
+use crate::components::file_row::is_directory;
 use crate::rest::upload::Target;
 use crate::{folder, rest, tasks};
 
@@ -97,12 +98,14 @@ async fn look_up(job: &Job) -> Result<Lookup, RestError> {
     Ok(match &job.target {
         // Of several files with one name, machines deploy only the one to which the name refers.
         Target::Replace { id, .. } if is_sensitive && named().await?.is_some_and(|it| it.id == *id) => Lookup::Review,
+        Target::Replace { id, .. } if is_directory(&rest::files::metadata(&job.user, id).await?) => Lookup::Review,
         Target::Replace { .. } => Lookup::Clear,
         _ if is_sensitive => Lookup::Review,
         Target::Publish { .. } => named().await?.map_or(Lookup::Clear, |_| Lookup::Review),
-        Target::New { .. } => {
-            let existing = rest::files::find_owned(&job.user, &job.name).await?;
-            existing.map_or(Lookup::Clear, |file| Lookup::Existing(Box::new(file)))
-        }
+        Target::New { .. } => match rest::files::find_owned(&job.user, &job.name).await? {
+            Some(file) if is_directory(&file) => Lookup::Review,
+            Some(file) => Lookup::Existing(Box::new(file)),
+            None => Lookup::Clear,
+        },
     })
 }

@@ -14,6 +14,9 @@ use sha2::{Digest as _, Sha256};
 /// Policy for uploaded content. A browser that renders it runs no script and gives it an opaque origin.
 pub(crate) const DOWNLOAD: &str = "sandbox; default-src 'none'";
 
+/// Policy for the manual's pictures, of which an SVG file has a style sheet.
+pub(crate) const PICTURE: &str = "default-src 'none'; style-src 'unsafe-inline'";
+
 /// Denies everything that a page does not allow explicitly. `default-src` does not cover the other directives.
 const BASE: &str = "default-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 

@@ -25,6 +25,7 @@ pub(crate) fn limit(requested: Option<u32>) -> Result<u32, ApiError> {
 pub(crate) fn order(sort: FileOrder) -> &'static str {
     match sort {
         FileOrder::Newest => "",
+        FileOrder::Updated => "&sort=updated",
         FileOrder::Name => "&sort=name",
         FileOrder::Largest => "&sort=largest",
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pulldown_cmark::{CowStr, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
 
 use super::files::File;
+use super::page::Frame;
 
 /// A heading, and the plain text up to the next one.
 #[derive(Debug)]
@@ -79,8 +80,12 @@ fn anchor(heading: &str, taken: &mut BTreeSet<String>) -> String {
     anchor
 }
 
-/// `root` is the relative URL of the manual's index.
-pub(super) fn to_html(page: &File, sections: &[Section], root: &str) -> String {
+/// Returns the path of a link that the manual writes for a server with the default address.
+fn path_on_server(link: &str) -> Option<&str> {
+    link.strip_prefix("http://127.0.0.1:8000/").or_else(|| link.strip_prefix("http://localhost:8000/"))
+}
+
+pub(super) fn to_html(page: &File, sections: &[Section], Frame { root, has_dashboard }: Frame<'_>) -> String {
     let mut anchors = sections.iter().map(|section| CowStr::from(section.anchor.as_str()));
     let converted = events(page).map(|mut event: Event<'_>| {
         match &mut event {
@@ -89,6 +94,8 @@ pub(super) fn to_html(page: &File, sections: &[Section], root: &str) -> String {
                 if let Some(target) = page.follow(dest_url) {
                     let fragment = dest_url.find('#').and_then(|start| dest_url.get(start..)).unwrap_or_default();
                     *dest_url = format!("{root}{}{fragment}", target.address()).into();
+                } else if let Some(path) = path_on_server(dest_url).filter(|_| has_dashboard) {
+                    *dest_url = format!("{root}../{path}").into();
                 }
             }
             _ => {}

@@ -3,8 +3,8 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use axum::http::{HeaderValue, header};
-use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
+use axum::http::HeaderValue;
+use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 use url::Url;
 
 const PREFLIGHT_LIFETIME: Duration = Duration::from_mins(10);
@@ -39,19 +39,11 @@ impl FromStr for AllowedOrigin {
 
 /// Answers every OPTIONS request as a preflight. It allows no credentials, so a page cannot read a response to cookies.
 pub(crate) fn layer(origins: &[AllowedOrigin]) -> CorsLayer {
-    let exposed = [
-        header::ETAG,
-        header::LOCATION,
-        header::LINK,
-        header::RETRY_AFTER,
-        header::CONTENT_DISPOSITION,
-        header::CONTENT_RANGE,
-    ];
     CorsLayer::new()
         .allow_origin(AllowOrigin::list(origins.iter().map(|origin| origin.0.clone())))
         .allow_methods(AllowMethods::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers(exposed)
+        .expose_headers(Any)
         .max_age(PREFLIGHT_LIFETIME)
 }
 

@@ -11,6 +11,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use grapevine_base::blocking::spawn_blocking;
+use grapevine_storage::accounts::sessions::Session;
 use grapevine_storage::accounts::tokens::{TokenTerms, create_token, list_tokens, revoke_token};
 use grapevine_storage::accounts::{
     AccountRegistry, AccountsError, SignedIn, add_user, change_role, grants, list_users, remove_user,
@@ -59,6 +60,7 @@ pub(crate) async fn me(
         role,
         reads_only,
         authenticated,
+        session: request.extensions.get::<Session>().is_some(),
         no_experiments,
         cluster,
         scoped,

@@ -128,7 +128,8 @@ pub(crate) async fn detail(
 /// Forget a machine
 ///
 /// Removes a stopped or offline machine from the roster, so that rollouts no longer expect it. The machine is listed
-/// again if it reports later. To lock it out, run `grapevine cluster revoke`.
+/// again if it reports later. To lock it out, run `grapevine cluster revoke`. A local peer also leaves `GET /peers`, and
+/// the next one that starts takes over its data.
 #[utoipa::path(delete, path = "/machines/{id}", tag = "machines",
     params(("id" = String, Path, description = "Peer ID")),
     responses(
@@ -138,9 +139,9 @@ pub(crate) async fn detail(
         (status = 409, description = "The machine is online"),
     ))]
 pub(crate) async fn forget(State(state): State<AppState>, Path(id): Path<String>) -> Result<StatusCode, ApiError> {
-    let (fleet, id) = (state.swarm.fleet().clone(), peer_id(&id)?);
+    let (supervisor, id) = (state.swarm.clone(), peer_id(&id)?);
     // Use a task so that a client disconnect cannot interrupt the write.
-    state.tasks.spawn(async move { fleet.forget(id).await }).await??;
+    state.tasks.spawn(async move { supervisor.forget_machine(id).await }).await??;
     Ok(StatusCode::NO_CONTENT)
 }
 

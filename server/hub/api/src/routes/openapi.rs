@@ -3,7 +3,9 @@
 use axum::Router;
 use shared::wire::rest::Problem;
 use utoipa::openapi::path::{Operation, Parameter, ParameterIn, PathItem};
-use utoipa::openapi::security::{ApiKey, ApiKeyValue, SecurityScheme};
+use utoipa::openapi::security::{
+    ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
+};
 use utoipa::openapi::{Components, ContentBuilder, InfoBuilder, OpenApi, OpenApiBuilder, Ref, RefOr, Response, Server};
 use utoipa::{PartialSchema as _, ToSchema as _};
 use utoipa_swagger_ui::{Config, SwaggerUi};
@@ -13,10 +15,16 @@ use crate::headers::csp;
 use crate::middleware::cache;
 use crate::public_url::BasePath;
 
+const TOKEN_DESCRIPTION: &str = "An API token from `grapevine token create`. A server with accounts requires it.";
+const USER_DESCRIPTION: &str =
+    "The requesting user, on a server without accounts. With a token, the owner of the names.";
+
 /// Returns the document's metadata and shared components, without any paths.
 pub(crate) fn base_document() -> OpenApi {
     let mut components = Components::new();
-    let user = ApiKey::Header(ApiKeyValue::with_description("X-User-Id", "ID of the requesting user"));
+    let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(TOKEN_DESCRIPTION));
+    components.add_security_scheme("token", SecurityScheme::Http(token.build()));
+    let user = ApiKey::Header(ApiKeyValue::with_description("X-User-Id", USER_DESCRIPTION));
     components.add_security_scheme("user", SecurityScheme::ApiKey(user));
     components.schemas.insert(Problem::name().into_owned(), Problem::schema());
     let info = InfoBuilder::new()
@@ -36,6 +44,7 @@ pub(crate) fn finish(mut api: OpenApi, base_path: &BasePath) -> OpenApi {
     for (path, item) in &mut api.paths.paths {
         for (is_write, operation) in operations(item) {
             add_common_responses(path, is_write, operation);
+            add_token(path, operation);
             add_octet_streams(operation);
             let area = operation.tags.iter().flatten().next().cloned().unwrap_or_default();
             operation.operation_id = operation.operation_id.take().map(|name| format!("{area}_{name}"));
@@ -59,12 +68,24 @@ fn operations(path: &mut PathItem) -> impl Iterator<Item = (bool, &mut Operation
     reads.map(|read| (false, read)).chain(writes.map(|write| (true, write)))
 }
 
+fn is_public(path: &str) -> bool {
+    path == "/health" || path.starts_with("/install/")
+}
+
+/// Offers a token as the alternative to what the operation needs on a server without accounts.
+fn add_token(path: &str, operation: &mut Operation) {
+    if !is_public(path) {
+        let alternatives = operation.security.get_or_insert_with(|| vec![SecurityRequirement::default()]);
+        alternatives.insert(0, SecurityRequirement::new("token", [""; 0]));
+    }
+}
+
 /// Adds the responses of the layers and extractors, unless the operation has its own description of that status.
 fn add_common_responses(path: &str, is_write: bool, operation: &mut Operation) {
     let has_body = operation.request_body.is_some();
     let is_query = |it: &RefOr<Parameter>| matches!(it, RefOr::T(it) if it.parameter_in == ParameterIn::Query);
     let has_query = operation.parameters.iter().flatten().any(is_query);
-    let is_public = path == "/health" || path.starts_with("/install/");
+    let is_public = is_public(path);
     let names_file = path.starts_with("/files/{id}") || path.starts_with("/shares/{id}");
     let has_json = |it: &RefOr<Response>| matches!(it, RefOr::T(it) if it.content.contains_key("application/json"));
     let is_tagged =

@@ -21,7 +21,7 @@ use crate::middleware::auth::Authenticator;
 
 const PAGE: &str = include_str!("signin.html");
 const ERROR_PLACEHOLDER: &str = "<!--error-->";
-/// Page that saves the user name in local storage and redirects to the dashboard.
+/// Page that replaces what the browser remembers of the previous user, and redirects to the dashboard.
 const WELCOME: &str = include_str!("welcome.html");
 const USER_PLACEHOLDER: &str = "USER";
 

@@ -83,7 +83,8 @@ impl Delivery<'_> {
                 _ if machine.has_condition(ConditionCode::ConfigInvalid) => {
                     return ActivityOut { error: Some(MISCONFIGURED.to_owned()), ..waiting };
                 }
-                _ => return ActivityOut { step: Some(Step::Unpacking), ..ActivityOut::of(ActivityState::Updating) },
+                // All machines unpack at once, before they ask for a turn, and keep serving meanwhile.
+                _ => return ActivityOut { step: Some(Step::Unpacking), ..ActivityOut::of(ActivityState::Downloading) },
             },
         })
     }

@@ -28,11 +28,8 @@ impl Roster {
             return;
         }
 
-        // A forgotten machine returns with its first report, which a legacy one may never send.
         let version = Advert::split(&record.version).0.to_owned();
-        let has_returned = |forgotten_ms: &u64| is_too_old(&version) && record.started > *forgotten_ms;
-        let may_add =
-            !record.left && self.forgotten.get(&id).is_none_or(has_returned) && self.machines.len() < MAX_MACHINES;
+        let may_add = !record.left && !self.is_gone(record) && self.machines.len() < MAX_MACHINES;
         if !self.machines.contains_key(&id) && !may_add {
             return;
         }
@@ -55,6 +52,20 @@ impl Roster {
         }
         self.names_changed |= has_moved;
         self.touch(id);
+    }
+
+    /// Returns whether `record` is of a machine that only a report can bring back.
+    ///
+    /// Other peers keep a record for minutes. Suppose that a server stops with a temporary local peer, and starts again. It
+    /// then hears of that peer from them, but would wait for it in vain. A server's peers report as soon as they run.
+    pub(crate) fn is_gone(&self, record: &Record) -> bool {
+        if record.version.ends_with(SERVER_SUFFIX) || self.machines.contains_key(&record.peer) {
+            return false;
+        }
+        let (version, advert) = Advert::split(&record.version);
+        // A legacy machine may never report.
+        let has_returned = |forgotten_ms: &u64| is_too_old(version) && record.started > *forgotten_ms;
+        advert.is_some_and(|it| it.is_hosted()) || !self.forgotten.get(&record.peer).is_none_or(has_returned)
     }
 
     /// Lists a machine that is not online as `legacy`. Its peer retries every few seconds, which must cause no write.

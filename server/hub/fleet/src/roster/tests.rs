@@ -18,6 +18,7 @@ use shared::gossip::signatures::Verifier;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{ClusterName, ContentHash};
 use shared::rng::Rng;
+use shared::wire::advert::Advert;
 use shared::wire::broadcast::Source;
 use shared::wire::census::Record;
 use shared::wire::condition::Condition;
@@ -310,10 +311,8 @@ fn legacy_machine_is_stored_once_and_survives_a_restart() {
     assert_eq!(serde_json::from_str::<MachineSource>("\"legacy\"").unwrap(), MachineSource::Legacy);
 }
 
-#[test]
-fn census_lists_an_old_peer_as_legacy_and_a_silent_one_as_offline() {
-    let (mut server, file) = (roster(Loaded::default()), update(1, 1));
-    let record = |version: &str| Record {
+fn record(version: &str) -> Record {
+    Record {
         peer: PEER,
         source: Source(1),
         started: 1,
@@ -327,7 +326,30 @@ fn census_lists_an_old_peer_as_legacy_and_a_silent_one_as_offline() {
         duplicates: 0,
         load: 0,
         version: version.into(),
-    };
+    }
+}
+
+#[test]
+fn census_brings_back_neither_a_local_peer_nor_a_forgotten_machine() {
+    let mut advert = Advert::default();
+    let remote = record(&advert.tag("0.10.0", false));
+    advert.set_hosted();
+    let local = record(&advert.tag("0.10.0", false));
+
+    let mut server = roster(Loaded::default());
+    server.recorded(&local);
+    assert_eq!((server.list(), server.is_gone(&local)), (Vec::new(), true));
+    assert!(!server.is_gone(&record(&advert.tag("0.10.0", true))), "the map shows other servers");
+
+    server.recorded(&remote);
+    assert_eq!((server.list().len(), server.is_gone(&remote)), (1, false));
+    server.forget(PEER);
+    assert!(server.is_gone(&remote));
+}
+
+#[test]
+fn census_lists_an_old_peer_as_legacy_and_a_silent_one_as_offline() {
+    let (mut server, file) = (roster(Loaded::default()), update(1, 1));
     for (version, state) in [("0.1.0", RolloutState::Legacy), ("0.10.0", RolloutState::Offline)] {
         server.recorded(&record(version));
         assert!(!server.expire(Duration::ZERO, |_| false));
@@ -511,6 +533,19 @@ fn host_that_a_dying_machine_has_only_greeted_adopts_the_reports_of_another() {
     second.entry(PEER).live.insert(file.clone(), [Version(2)].into());
     second.adopt_reports(PEER, reports);
     assert_eq!(second.running(&file), [(Version(2), 1)].into());
+}
+
+#[test]
+fn machine_that_unpacks_before_its_turn_is_not_updating() {
+    let (mut server, file) = (roster(Loaded::default()), update(1, 1));
+    server.register(&file, true);
+    let mut hello = hello(PEER, "web", 1);
+    hello.info.deployments.push(key_of(&file).unwrap());
+    let (ticket, digests) = connect(&mut server, hello).unwrap();
+    synchronise(&mut server, ticket, &digests, vec![report(&file, Phase::Stored)]);
+
+    let activity = row(&mut server, &file).facts.unwrap().activity;
+    assert_eq!((activity.is_changing(), activity.describe().as_deref()), (false, Some("unpacking")));
 }
 
 #[test]

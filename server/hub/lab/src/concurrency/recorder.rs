@@ -60,8 +60,9 @@ impl<'a> Recorder<'a> {
         lock(self.run).deadlocks.push(result);
     }
 
-    pub(super) fn finish(&self) {
+    pub(super) fn finish(&self, was_stopped: bool) {
         let mut run = lock(self.run);
+        run.stopped = was_stopped;
         run.state = LabState::Finished;
         (self.emit)(Event::LabFinished { run: self.id.clone() });
     }

@@ -125,9 +125,12 @@ pub(super) fn find(
     after: Option<&FileId>,
     limit: u32,
 ) -> Result<Vec<FileRecord>, DbError> {
+    let name_key =
+        sql.pick("sort_key(v.name)", r"regexp_replace(normalize(v.folded, NFD), '[\u0300-\u036f]', '', 'g')");
     let (key, follows, direction) = match order {
         FileOrder::Newest => ("f.id", "<", "DESC"),
-        FileOrder::Name => ("lower(v.name)", ">", "ASC"),
+        FileOrder::Updated => ("v.stamp", "<", "DESC"),
+        FileOrder::Name => (name_key, ">", "ASC"),
         FileOrder::Largest => ("v.size_bytes", "<", "DESC"),
     };
     let select = format!(

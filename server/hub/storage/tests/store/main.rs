@@ -155,6 +155,14 @@ async fn search_sorts_and_paginates(backend: &impl Backend) {
     store.delete(song.id.clone(), user("alice"), Precondition::ANY).await.unwrap();
     let rest = store.find(user("alice"), (String::new(), FileOrder::Largest), Some(song.id), 9).await.unwrap();
     assert_eq!(rest.iter().map(|file| file.size_bytes).collect::<Vec<_>>(), [5, 3, 1]);
+
+    let oldest = create(&store, "alice", "Zeta.x", b"one").await;
+    for name in ["f.x", "élan.x", "E\u{301}cole.x", "ez.x"] {
+        create(&store, "alice", name, b"one").await;
+    }
+    assert_eq!(all(".x", FileOrder::Name).await, ["E\u{301}cole.x", "élan.x", "ez.x", "f.x", "Zeta.x"]);
+    let replaced = replace(&store, &oldest, if_version(1), b"two").await.unwrap();
+    assert_eq!(all("", FileOrder::Updated).await[..3], [replaced.name.as_str(), "ez.x", "E\u{301}cole.x"]);
 }
 
 async fn failed_precondition_changes_nothing(backend: &impl Backend) {

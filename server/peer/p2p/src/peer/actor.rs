@@ -102,6 +102,8 @@ pub struct Actor {
     selection: Option<watch::Receiver<Option<Follow>>>,
     /// The policy and the zone in the peer's census record. `None` if it stores no content.
     advertised: Option<(TransferPolicy, Option<ZoneId>)>,
+    /// Whether the peer runs in a server's process. Its advert then never changes.
+    is_hosted: bool,
     confidential: Confidential,
     observers: Observers,
     tasks: Tasks,
@@ -169,6 +171,7 @@ impl Actor {
         Ok(Self {
             endpoint,
             selection: None,
+            is_hosted: host.is_some(),
             advertised: config.transfer.as_ref().map(|it| (it.rules.clone(), it.depot.zoning().id())),
             config,
             node,

@@ -58,10 +58,15 @@ impl Drop for ServerSource {
 
 /// A server's peers share its uplink, so they advertise no names.
 pub(super) fn advert(config: &PeerConfig, is_on_server: bool) -> Advert {
-    let Some(transfer) = &config.transfer else { return Advert::default() };
     let nothing = TransferPolicy { follow: Follow::Nothing, ..TransferPolicy::default() };
-    let policy = if is_on_server { &nothing } else { &transfer.rules };
-    describe(policy, transfer.depot.zoning().id(), &config.cluster)
+    let mut advert = config.transfer.as_ref().map_or_default(|transfer| {
+        let policy = if is_on_server { &nothing } else { &transfer.rules };
+        describe(policy, transfer.depot.zoning().id(), &config.cluster)
+    });
+    if is_on_server {
+        advert.set_hosted();
+    }
+    advert
 }
 
 pub(super) fn describe(policy: &TransferPolicy, zone: Option<ZoneId>, cluster: &Cluster) -> Advert {

@@ -1,6 +1,7 @@
 //! Publishes the events and health conditions of local peers to the event hub.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use grapevine_base::events::Hub;
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use shared::wire::overview::RestoredFiles;
 use shared::wire::signed::SignedUpdate;
 use shared::wire::update::FileUpdate;
 
+use crate::host::HostRoster;
 use crate::peer::PeerError;
 use crate::peer::conditions::{self, ConditionChange, PeerConditions};
 use crate::peer::observer::{Observer, PeerEndpoint};
@@ -27,6 +29,8 @@ const MAX_INDIVIDUAL_EVENTS: usize = 64;
 #[derive(Debug)]
 pub struct EventPublisher {
     hub: Hub,
+    /// `None` on a standalone peer.
+    roster: Option<Arc<dyn HostRoster>>,
     inner: Mutex<Inner>,
 }
 
@@ -37,8 +41,8 @@ struct Inner {
 }
 
 impl EventPublisher {
-    pub fn new(hub: Hub) -> Self {
-        Self { hub, inner: Mutex::default() }
+    pub fn new(hub: Hub, roster: Option<Arc<dyn HostRoster>>) -> Self {
+        Self { hub, roster, inner: Mutex::default() }
     }
 
     /// Announces a server's origin peer, whose catalogue is that of the server.
@@ -69,6 +73,11 @@ impl Observer for EventPublisher {
     fn observe(&self, at: PeerEndpoint, event: &NodeEvent) {
         if let Some(change) = conditions::change(at, event) {
             self.update_conditions(at, change);
+        }
+        if let NodeEvent::Recorded { record } = event
+            && self.roster.as_ref().is_some_and(|roster| roster.is_gone(record))
+        {
+            return;
         }
         // Emit under the lock to preserve causal order between peers.
         let mut inner = self.inner.lock();

@@ -30,7 +30,8 @@ fn one_sick_machine_hides_no_other() {
         (machine(HealthState::Unhealthy, 3), 1),
     ]);
     assert_eq!(facts.describe_health(), "healthy on 6 of 12; 4 offline, 1 unhealthy, 1 drained");
-    assert_eq!(facts.describe_runs(), "v3 on 7, v2 on 5; 1 held");
+    assert_eq!(facts.describe_runs(), "v3 on 7, v2 on 1 (last seen on 4 more); 1 held");
+    assert_eq!(sum(&[(machine(HealthState::Stopped, 1), 6)]).describe_runs(), "v1 last seen on 6");
     let exceptions: Vec<_> = facts.exceptions.iter().map(|it| it.name.as_str()).collect();
     assert_eq!(exceptions, ["web-1", "web-9", "web-10", "web-11", "web-12", "web-2"]);
 }

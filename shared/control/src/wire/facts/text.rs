@@ -45,6 +45,17 @@ impl RunningOut {
     }
 }
 
+impl RunCount {
+    /// Returns a phrase such as `on 4 (last seen on 2 more)`.
+    pub fn extent(&self) -> String {
+        match (self.machines.saturating_sub(self.absent), self.absent) {
+            (present, 0) => format!("on {present}"),
+            (0, absent) => format!("last seen on {absent}"),
+            (present, absent) => format!("on {present} (last seen on {absent} more)"),
+        }
+    }
+}
+
 impl ActivityOut {
     /// Returns `None` if the machine is doing nothing.
     pub fn word(&self) -> Option<&'static str> {
@@ -56,6 +67,7 @@ impl ActivityOut {
             (ActivityState::Soaking, _) => "soaking",
             (ActivityState::Failed, _) => "failed",
             (ActivityState::Waiting, _) => "waiting",
+            (ActivityState::Downloading, _) if self.step == Some(Step::Unpacking) => "unpacking",
             (ActivityState::Downloading, _) => "downloading",
             (ActivityState::Passed, _) => "passed",
             (ActivityState::None, _) => return None,
@@ -77,13 +89,12 @@ impl ActivityOut {
         }
 
         let step = self.step.and_then(|step| match step {
-            Step::Unpacking => Some("unpacking"),
             Step::Checking => Some("running its check"),
             Step::Draining => Some("draining"),
             Step::Reloading => Some("reloading"),
             Step::Starting => Some("starting"),
             Step::Returning => Some("returning to service"),
-            Step::Soaking | Step::Other => None,
+            Step::Unpacking | Step::Soaking | Step::Other => None,
         });
         let silence = self.seconds_left.map(|_| "no response yet".to_owned());
         let error = error.map(|error| format!("last error: {error}")).or(silence);
@@ -178,9 +189,9 @@ impl FleetFacts {
         let has_names = self.has_names();
         let of_name = |counts: &[RunCount]| {
             let name = if has_names { counts.first().map(|it| it.release.name.clone()) } else { None };
-            let releases = counts.iter().map(|it| {
-                Some(format!("{} on {}", with_message(it.release.label(), it.message.as_deref()), it.machines))
-            });
+            let releases = counts
+                .iter()
+                .map(|it| Some(format!("{} {}", with_message(it.release.label(), it.message.as_deref()), it.extent())));
             Some(joined([name, Some(joined(releases, ", "))], " "))
         };
 

@@ -1,8 +1,7 @@
-//! The upload inspector: which machines have not finished a file version. The trace beside it has the time.
+//! The upload inspector: which machines lack a file version. The trace beside it has the time.
 
 use grapevine_control::wire::delivery::{DeliveryMachine, DeliveryOut};
 use leptos::prelude::*;
-use shared::format::printable;
 use shared::wire::fleet::RolloutState;
 
 use crate::format;
@@ -11,22 +10,22 @@ use crate::views::list;
 /// Maximum number of unfinished machines listed. The file's page lists all.
 const MAX_UNFINISHED: usize = 5;
 
-/// Renders a delivery's unfinished machines.
+/// Renders a delivery's unfinished machines, and then those that skip it.
 pub fn overview(delivery: &DeliveryOut) -> AnyView {
     let hops = delivery.machines.iter().filter_map(|machine| machine.hops).max();
     let hops = hops.map(|hops| format!(" · at most {}", format::counted(hops.into(), "hop"))).unwrap_or_default();
     let facts = format!("{} · v{} · {}{hops}", delivery.owner_id, delivery.version, format::bytes(delivery.size_bytes));
+    let is_everywhere = delivery.machines.iter().all(|machine| machine.state == RolloutState::Done);
     view! {
-        <h2>{format!("Delivery of {}", printable(&delivery.filename))}</h2>
         <p class="muted">{facts}</p>
-        <ul class="unfinished">{unfinished(&delivery.machines)}</ul>
+        <ul class="unfinished" aria-label="Machines that lack the file" tabindex="0" hidden=is_everywhere>
+            {unfinished(&delivery.machines)}
+        </ul>
     }
     .into_any()
 }
 
 fn unfinished(machines: &[DeliveryMachine]) -> AnyView {
-    let is_unfinished =
-        |machine: &&DeliveryMachine| !matches!(machine.state, RolloutState::Done | RolloutState::Skipped);
     let item = |machine: &DeliveryMachine| {
         let tone = if matches!(machine.state, RolloutState::Failed | RolloutState::Offline) { "bad" } else { "idle" };
         view! {
@@ -38,7 +37,8 @@ fn unfinished(machines: &[DeliveryMachine]) -> AnyView {
         }
         .into_any()
     };
-    let unfinished = machines.iter().filter(is_unfinished);
+    let open = machines.iter().filter(|machine| !matches!(machine.state, RolloutState::Done | RolloutState::Skipped));
+    let unfinished = open.chain(machines.iter().filter(|machine| machine.state == RolloutState::Skipped));
     let more = unfinished.clone().skip(MAX_UNFINISHED).count();
     let more = (more > 0).then(|| view! { <li class="muted">{format!("and {more} more")}</li> }.into_any());
     list(unfinished.take(MAX_UNFINISHED).map(item).chain(more))

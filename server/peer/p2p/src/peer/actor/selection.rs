@@ -19,8 +19,10 @@ impl Actor {
     pub(super) fn select(&mut self, follow: Follow) {
         let Some((policy, zone)) = &mut self.advertised else { return };
         let before = std::mem::replace(&mut policy.follow, follow.clone());
-        let advert = downloads::describe(policy, *zone, &self.config.cluster);
-        self.node.set_version(advert.tag(env!("CARGO_PKG_VERSION"), false));
+        if !self.is_hosted {
+            let advert = downloads::describe(policy, *zone, &self.config.cluster);
+            self.node.set_version(advert.tag(env!("CARGO_PKG_VERSION"), false));
+        }
         let is_concerned =
             |it: &FileUpdate| follow.deploys(it) || before.deploys(it) || follow.wants(it) != before.wants(it);
         let entries = self.node.catalogue().iter().filter_map(|record| {
