@@ -24,7 +24,7 @@ use crate::pages::header::Header;
 use crate::pages::live::{DemoControls, Live, ReleasePanel};
 use crate::pages::uploads::Uploads;
 use crate::session::Session;
-use crate::{lazy_modules, rest, server_url, sign_in, user};
+use crate::{departure, lazy_modules, rest, server_url, sign_in, user};
 
 /// Asks the server who is signed in, and then mounts what that user may see.
 pub async fn start() {
@@ -32,6 +32,7 @@ pub async fn start() {
         Err(RestError::SignedOut) => return,
         identity => identity.ok(),
     };
+    departure::guard_history();
     mount_to_body(move || match identity {
         Some(identity) if identity.role == UserRole::Monitor => sign_in::refusal(identity),
         identity => dashboard(identity.as_ref()).into_any(),

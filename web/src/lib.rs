@@ -5,6 +5,7 @@
 
 pub mod app;
 pub mod components;
+mod departure;
 mod findings;
 pub mod folder;
 pub mod lazy_modules;

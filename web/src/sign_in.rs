@@ -10,7 +10,7 @@ use shared::wire::identity::IdentityOut;
 
 use crate::components::reactive::{effect, memo};
 use crate::session::Session;
-use crate::{rest, server_url, tasks, user};
+use crate::{departure, rest, tasks, user};
 
 /// Adopts the `first` response, and asks again whenever the event stream has opened or failed. The end of a session closes it.
 pub(crate) fn track(session: Session, first: Option<&IdentityOut>) {
@@ -40,28 +40,13 @@ pub(crate) fn track(session: Session, first: Option<&IdentityOut>) {
             }
         });
     });
-
-    // A page that returns from the history must not show what it had. It may be another person who presses Back.
-    window_event_listener_untyped("pagehide", |_| {
-        if untrack(user::has_session) {
-            hide_page();
-        }
-    });
-    window_event_listener_untyped("pageshow", |_| {
-        if is_leaving() {
-            drop(location().reload());
-        }
-    });
 }
 
 fn adopt(session: Session, identity: &IdentityOut) {
     let account = identity.user.as_deref().filter(|_| identity.authenticated).and_then(user::parse_user);
     let has_changed = session.in_cluster.get_untracked().is_some() && session.account.get_untracked() != account;
     if has_changed || identity.role == UserRole::Monitor {
-        if hide_page() {
-            drop(location().reload());
-        }
-        return;
+        return departure::reload();
     }
 
     user::set_access(identity);
@@ -76,32 +61,12 @@ fn adopt(session: Session, identity: &IdentityOut) {
     }
 }
 
-/// Replaces the page with the sign-in form, which returns to the current view.
-pub(crate) fn open_form() {
-    if hide_page() {
-        drop(location().replace(&format!("{}/signin{}", server_url::api(), location().hash().unwrap_or_default())));
-    }
-}
-
-/// Returns whether the page has been hidden, because it is about to be replaced.
-pub(crate) fn is_leaving() -> bool {
-    document().body().is_some_and(|body| body.hidden())
-}
-
-/// Returns whether it was visible.
-fn hide_page() -> bool {
-    let was_visible = !is_leaving();
-    if let Some(body) = document().body() {
-        body.set_hidden(true);
-    }
-    was_visible
-}
-
 /// Renders the page for the role `monitor`, to which the server refuses the event stream and every view.
 pub(crate) fn refusal(identity: IdentityOut) -> AnyView {
+    user::set_access(&identity);
     let user = identity.user.unwrap_or_default();
     let reason = format!(
-        "You are signed in as {user}. Its role monitor can read only the server's readiness and metrics. The dashboard needs the role viewer, user or admin."
+        "You are signed in as {user}. This account has the role monitor, which can read only the server's readiness and metrics. The dashboard needs the role viewer, user or admin."
     );
     view! {
         <main class="place">

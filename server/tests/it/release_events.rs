@@ -76,7 +76,7 @@ async fn watch_prints_them_in_order() {
     next_line().await;
     emit(&app, &file.id, "run");
     let health = format!("alice/site v2 is unhealthy on {}: refused", PeerId([1; 32]).short());
-    for expected in ["the rollout of alice/site v2 was aborted in stage 1 of 2: why", &health, "lab: run finished"] {
+    for expected in ["the rollout of alice/site v2 was aborted in stage 1 of 2: why", &health, "lab: run ended"] {
         let line = next_line().await;
         assert!(line.ends_with(expected), "{line}");
     }

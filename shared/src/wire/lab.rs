@@ -122,7 +122,7 @@ pub struct LabRunOut {
     pub id: String,
     /// The run's status.
     pub state: LabState,
-    /// Whether a request has ended the run early.
+    /// Whether a request or an error has ended the run early. Its log says which.
     #[serde(default)]
     pub stopped: bool,
     /// The run's parameters.

@@ -72,7 +72,7 @@ pub fn response_error(status: u16, body: &str) -> RestError {
     let detail = match json::read::<Problem>(body) {
         Ok(_) if status == UNAUTHORIZED => return RestError::SignedOut,
         Ok(Problem { kind, detail, .. }) => match kind.as_str() {
-            VERSION_MISMATCH => "someone has stored a newer version in the meantime; look at that first".to_owned(),
+            VERSION_MISMATCH => "it has changed in the meantime; look at it again".to_owned(),
             WITHDRAWN => format!("{detail}. In the dashboard, select \"{AGAIN}\""),
             DEPLOYED => format!("{detail}. In the dashboard, select \"{FORCE}\""),
             _ => detail,

@@ -72,7 +72,7 @@ pub const LESSONS: [Lesson; 5] = [
             Step {
                 words: |seen, _| match seen.model.latest_file() {
                     Some(_) => {
-                        "Press Ripple. The update starts at this server (the large square) and passes from peer to \
+                        "Press Ripple. The update starts at the server in the centre, and passes from peer to \
                      peer. Peers further from the centre received it later. Wait until every peer has it."
                     }
                     None => UPLOAD_FIRST,

@@ -38,12 +38,15 @@ pub fn ActionButton(
     #[prop(optional)] class: &'static str,
     #[prop(optional)] testid: &'static str,
     #[prop(default = flag(|| false))] is_hidden: Flag,
+    /// Whether the button is shown, but has nothing to do.
+    #[prop(default = Signal::stored(false))]
+    is_off: Signal<bool>,
     /// Pass the same signal to buttons that take each other's place.
     #[prop(optional)]
     is_busy: RwSignal<bool>,
 ) -> AnyView {
     let press = move |_| {
-        if is_busy.get_untracked() || !session.may_act() {
+        if is_busy.get_untracked() || is_off.get_untracked() || !session.may_act() {
             return;
         }
         is_busy.set(true);
@@ -64,7 +67,7 @@ pub fn ActionButton(
             data-testid=testid
             hidden=is_hidden
             aria-busy=text(move || is_busy.get().to_string())
-            aria-disabled=text(move || session.stale.get().to_string())
+            aria-disabled=text(move || (session.stale.get() || is_off.get()).to_string())
             on:click=click(press)
         >
             {label}

@@ -11,7 +11,7 @@ use shared::wire::lab::LabRunOut;
 use self::form::Form;
 use crate::components::action::{ActionButton, request};
 use crate::components::lab_lanes::{LabLanes, LabLog, RaceTable};
-use crate::components::reactive::{click, dynamic, effect, memo, part, text};
+use crate::components::reactive::{click, dynamic, effect, flag, memo, part, text};
 use crate::components::shell_commands::{Command, Curl};
 use crate::pages::requests::RequestScope;
 use crate::session::Session;
@@ -24,18 +24,14 @@ pub fn Concurrency(session: Session) -> impl IntoView {
     let is_running = memo(move || lab.with(|lab| lab.run.is_some() && !lab.finished));
     let result = track_run(session, lab, &form);
 
-    // One button runs and stops, so that it keeps the focus.
-    let toggle = request(move |user| {
-        let running = lab.with(|lab| lab.run.clone()).filter(|_| is_running.get());
+    let run = request(move |user| {
         let config = form.config();
-        async move {
-            match running {
-                Some(run) => rest::cancel_lab(&user, &run).await.map(|()| "Stopping the lab run.".to_owned()),
-                None => rest::start_lab(&user, &config?).await.map(|_| "Lab run started.".to_owned()),
-            }
-        }
+        async move { rest::start_lab(&user, &config?).await.map(|_| "Lab run started.".to_owned()) }
     });
-    let label = text(move || if is_running.get() { "Stop" } else { "Run" });
+    let stop = request(move |user| {
+        let run = lab.with(|lab| lab.run.clone()).unwrap_or_default();
+        async move { rest::cancel_lab(&user, &run).await.map(|()| "Stopping the lab run.".to_owned()) }
+    });
     let commands = Signal::derive(move || {
         let start = form.config().ok().map(|config| Command::post("Start a run", "", &config, "/lab/runs"));
         let run = lab.with(|lab| lab.run.clone()).filter(|_| is_running.get());
@@ -46,7 +42,9 @@ pub fn Concurrency(session: Session) -> impl IntoView {
         <section class="card lab-section" aria-labelledby="lab-title" data-testid="lab-section">
             <div class="title">
                 <h2 id="lab-title">"Concurrency lab"</h2>
-                <ActionButton session=session label=label request=toggle class="primary experiment" testid="lab-run" />
+                // Stop comes first, so that Run does not move into its place when a run ends.
+                <ActionButton session=session label=text(|| "Stop") request=stop class="experiment" is_hidden=flag(move || !is_running.get()) />
+                <ActionButton session=session label=text(|| "Run") request=run class="primary experiment" testid="lab-run" is_off=is_running.into() />
                 {part(move || user::may_experiment().then(|| view! { <Curl commands=commands /> }))}
             </div>
             {form.view()}

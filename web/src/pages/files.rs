@@ -153,7 +153,7 @@ fn Table(listing: Listing, releases: Fetched<Vec<ReleaseOut>>, actions: FileActi
     let more = part(move || {
         has_more.get().then(|| {
             let off = text(move || listing.session.stale.get().to_string());
-            view! { <button type="button" aria-disabled=off on:click=click(move |_| listing.fetch_more())>"More"</button> }
+            view! { <button type="button" data-repeats aria-disabled=off on:click=click(move |_| listing.fetch_more())>"More"</button> }
         })
     });
     view! {

@@ -55,10 +55,10 @@ pub(super) async fn change(
         });
     }
 
-    let verb = match action {
-        Some(PeerAction::Kill) => "Killed",
-        Some(PeerAction::Rejoin) => "Restarted",
-        None => "Stopped",
+    let outcome = match action {
+        Some(PeerAction::Kill) => format!("Killed {subject}."),
+        Some(PeerAction::Rejoin) => format!("{subject} rejoined."),
+        None => format!("{subject} left."),
     };
-    result.map(|()| format!("{verb} {subject}."))
+    result.map(|()| outcome)
 }

@@ -37,9 +37,10 @@ pub(crate) fn confirmation(
     let load = move |to| async move {
         let fetched = fetch(&user.get_value(), &id.get_value(), to).await;
         if let Ok((shown, plan)) = &fetched {
-            let subject = (plan.latest, plan.to, shown.changed_at.clone());
+            let others: Vec<_> = plan.with.iter().map(RollbackMember::describe).collect();
+            let subject = (plan.latest, plan.to, shown.changed_at.clone(), others);
             if asked.get_value().is_some_and(|(wanted, before)| wanted == to && before != subject) {
-                session.say(format!("{} has changed, so the question has closed.", qualified(shown)));
+                session.say(format!("The rollback of {} has changed, so the question has closed.", qualified(shown)));
                 return close(false);
             }
             asked.set_value(Some((to, subject)));

@@ -36,7 +36,7 @@ use crate::rest::browser_error;
 use crate::rest::upload::{self, Progress, Running, Target, Terms, byte_count};
 use crate::session::Session;
 use crate::user::permissions;
-use crate::{sign_in, tasks};
+use crate::{departure, tasks};
 
 /// Maximum concurrent uploads. Browsers allow six connections per server, and the dashboard needs some of them.
 const MAX_CONCURRENT: usize = 3;
@@ -169,7 +169,7 @@ impl Uploads {
         let unload_listener = window_event_listener_untyped("beforeunload", move |event| {
             let is_wanted =
                 |job: &Job| !job.phase.with_untracked(|phase| matches!(phase, UploadPhase::Cancelled { .. }));
-            if uploads.jobs.with_value(|jobs| jobs.values().any(is_wanted)) && !sign_in::is_leaving() {
+            if uploads.jobs.with_value(|jobs| jobs.values().any(is_wanted)) && !departure::is_leaving() {
                 event.prevent_default();
             }
         });

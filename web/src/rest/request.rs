@@ -12,7 +12,7 @@ use wasm_bindgen_futures::JsFuture;
 use web_sys::{File, Headers, Request, RequestCache, RequestInit, Response};
 
 use crate::rest::browser_error;
-use crate::{server_url, sign_in};
+use crate::{departure, server_url};
 
 /// The server's limit on items per request.
 pub(crate) const LARGEST_PAGE: usize = 500;
@@ -82,7 +82,7 @@ impl ApiRequest {
         let status = response.status();
         let error = response_error(status, &text(&response).await.unwrap_or_default());
         if error == RestError::SignedOut {
-            sign_in::open_form();
+            departure::to_sign_in();
         }
         Err(error)
     }

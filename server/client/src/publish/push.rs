@@ -254,8 +254,9 @@ impl Session {
                     if let Some(known) = &known {
                         fallback.narrow(known);
                     }
-                    // A proxy that refuses a lane is no outage, so the attempt with one connection uses no retry.
-                    let is_free = sent.has_lanes && error.is_transient();
+                    // A proxy that refuses a lane is no outage, so the attempt with one connection uses no retry. The server's
+                    // own refusals have a kind.
+                    let is_free = sent.has_lanes && (error.is_transient() || error.kind().is_none());
                     self.recover(error, purpose, (!is_free).then_some(&mut retry)).await?
                 }
             };

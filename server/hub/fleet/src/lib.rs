@@ -275,7 +275,7 @@ impl Fleet {
         }
     }
 
-    /// Returns whether a census record has outlived its machine, which no view may then show.
+    /// Returns whether a census record may have outlived its machine. No view shows such a machine until it reports.
     pub fn is_gone(&self, record: &Record) -> bool {
         self.0.roster.lock().is_gone(record)
     }

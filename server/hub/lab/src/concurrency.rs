@@ -153,13 +153,14 @@ pub fn run_in_terminal(config: LabConfig, out: &mut impl Write) -> io::Result<La
 fn coordinate(hub: &Hub, stop: &StopSignal, run: &Mutex<LabRunOut>) {
     let emit = |event: Event| hub.emit(event);
     let recorder = Recorder::new(run, &emit);
-    if let Err(error) = run_demos(&recorder, stop) {
+    let result = run_demos(&recorder, stop);
+    if let Err(error) = &result {
         warn!(%error, "lab run failed");
         recorder.log(format!("the run ended early: {error}"));
     } else if stop.is_requested() {
         recorder.log("the run was stopped".to_owned());
     }
-    recorder.finish(stop.is_requested());
+    recorder.finish(stop.is_requested() || result.is_err());
 }
 
 fn run_demos(recorder: &Recorder<'_>, stop: &StopSignal) -> io::Result<()> {

@@ -27,7 +27,7 @@ pub trait HostRoster: Debug + Send + Sync {
     /// Returns the ID of the server's origin peer.
     fn server(&self) -> PeerId;
 
-    /// Returns whether a census record has outlived its machine.
+    /// Returns whether a census record may have outlived its machine. No view shows such a machine until it reports.
     fn is_gone(&self, record: &Record) -> bool;
 
     /// Serves a remote machine's status connection.

@@ -231,7 +231,7 @@ mod slow {
         browser.click("#roll-back-1").await;
         browser.wait_for_text("rollback", "alice/app.conf v2").await;
         fleet.replace(&file, b"three").await;
-        browser.wait_for_text("notice", "alice/app.conf has changed, so the question has closed").await;
+        browser.wait_for_text("notice", "The rollback of alice/app.conf has changed, so the question has closed").await;
         browser.wait_for_count("[data-testid='rollback']", 0).await;
         browser.find("#roll-back-2").await;
         for outcome in ["published as v4", "app.conf is unchanged"] {

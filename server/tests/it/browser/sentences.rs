@@ -45,7 +45,7 @@ mod slow {
         fleet.delete(&file.id, 2).await;
         assert_eq!((download().status.success(), workspace.read("it's.conf").as_str()), (false, "one"));
         assert!(commands.iter().all(|command| !command.contains("DELETE")), "{commands:?}");
-        assert!(refusal.contains("newer version") && !refusal.contains("ETag"), "{refusal}");
+        assert!(refusal.contains("has changed in the meantime") && !refusal.contains("ETag"), "{refusal}");
     }
 
     #[tokio::test(flavor = "multi_thread")]

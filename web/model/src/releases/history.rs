@@ -16,7 +16,8 @@ pub fn outcome(version: &VersionOut) -> (Tone, String) {
         _ if unhealthy > 0 => (Tone::Wait, format!("Went live on {live} of {total}{later}")),
         0 if live == 0 => (Tone::Idle, "Was not live".to_owned()),
         0 => (Tone::Idle, format!("Was live on {live} of {total}")),
-        running => (Tone::Idle, format!("Runs on {}", counted(running.into(), "machine"))),
+        // The count includes machines that are down.
+        running => (Tone::Idle, format!("Installed on {}", counted(running.into(), "machine"))),
     }
 }
 

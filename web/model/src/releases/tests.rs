@@ -111,7 +111,7 @@ fn names_that_need_attention_come_first_and_say_why() {
         matching(&all, "", false).iter().map(lines).collect::<Vec<_>>(),
         [
             "✓ Healthy on 12 of 12 machines | v6 on 12 | ✕ Rollout of v8: aborted in stage 1 of 4: why",
-            "Healthy on 15 of 30; 15 offline | v6 on 30 | Update to v7: finished",
+            "Healthy on 15 of 30; 15 offline | v6 on 15 (last seen on 15 more) | Update to v7: finished",
             "✓ Healthy on 2 of 2 machines | v6 on 2; 1 drifted | Update to v7: finished",
             "✓ Healthy on 32 of 32 machines | v6 on 32 | Rollout of v8: stage 3 of 4; passed on 5 of 32",
             "✓ Healthy on 2 of 2 machines | v6 on 2 | Update to v7: finished",

@@ -66,7 +66,7 @@ pub(super) fn panel(session: Session, roster: Roster, id: PeerId) -> AnyView {
             {remedies::of_wait(session, memo(move || machine.get()?.drain?.wait))}
             {drain_button(session, id, machine)}
             <div hidden=flag(move || !can_hold.get())>{hold_form(session, id, name, is_held)}</div>
-            <div class="deeds" hidden=flag(move || !can_forget.get())>{local_peers::buttons(session, id, local_state)}{forget_button(session, id, name)}</div>
+            <div class="deeds" hidden=flag(move || !can_forget.get())>{local_peers::buttons(session, id, local_state)}{forget_button(session, id, name, machine)}</div>
         </section>
     }
     .into_any()
@@ -121,7 +121,7 @@ fn hold_form(session: Session, id: PeerId, name: Memo<String>, is_held: Memo<boo
     .into_any()
 }
 
-fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
+fn forget_button(session: Session, id: PeerId, name: Memo<String>, machine: Memo<Option<MachineOut>>) -> AnyView {
     let (requests, is_confirming) = (RequestScope::new(), RwSignal::new(false));
     let ask = move |asks: bool| {
         is_confirming.set(asks);
@@ -132,6 +132,11 @@ fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
             ask(false);
         }
     });
+    let remark = move || match (machine.read().as_ref().is_some_and(|it| it.local), session.in_cluster.get()) {
+        (true, _) => " The next local peer that starts takes over its data.",
+        (false, Some(true)) => " It stays a cluster member until you revoke it.",
+        (false, _) => "",
+    };
     let forget = move |_| {
         if session.may_act() {
             let done = format!("Forgot {}.", name.get_untracked());
@@ -157,7 +162,7 @@ fn forget_button(session: Session, id: PeerId, name: Memo<String>) -> AnyView {
             <p id="forget-prompt">
                 "Forget "<span class="name">{text(move || name.get())}</span>
                 "? Deliveries will stop waiting for it. It reappears if it reports again."
-                {text(move || if session.in_cluster.get() == Some(true) { " It stays a cluster member until you revoke it." } else { "" })}
+                {text(remark)}
             </p>
             <button type="button" class="danger" on:click=click(forget)>"Forget machine"</button>
             <button type="button" id="forget-cancel" on:click=click(move |_| ask(false))>"Cancel"</button>

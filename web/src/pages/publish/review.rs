@@ -104,7 +104,8 @@ impl Review {
             (Source::Version(file), _) => file.content_hash == latest.content_hash,
             (_, upload) => upload.as_ref().is_some_and(|(_, diff)| diff.added + diff.removed + diff.changed == 0),
         };
-        let audience = match latest.as_ref().filter(is_unchanged) {
+        // Other readers make a new version of the same content, which other machines may then deploy.
+        let audience = match latest.as_ref().filter(is_unchanged).filter(|_| readers == former) {
             Some(latest) => format!("v{} already has this content, so nothing new goes live.", latest.version),
             None if deployers.is_empty() => "No machine deploys this name.".to_owned(),
             None => audience(&reading, release.as_ref().and_then(|release| release.policy.as_ref())),
@@ -143,7 +144,8 @@ fn audience(machines: &[&MachineOut], policy: Option<&Policy>) -> String {
     }
     let obstacle = |machine: &MachineOut| match machine {
         MachineOut { hold: Some(_), .. } => Some("held"),
-        MachineOut { state: MachineState::Offline | MachineState::Stopped, .. } => Some("offline"),
+        MachineOut { state: MachineState::Offline, .. } => Some("offline"),
+        MachineOut { state: MachineState::Stopped, .. } => Some("stopped"),
         MachineOut { drain: Some(drain), .. } if drain.state != DrainState::Undraining => Some("drained"),
         _ => None,
     };
@@ -155,7 +157,7 @@ fn audience(machines: &[&MachineOut], policy: Option<&Policy>) -> String {
         [] => "Goes live on no machine for now.".to_owned(),
         ready => format!("Goes live on {} ({}), {manner}.", counted(ready.len() as u64, "machine"), named(ready)),
     }];
-    for word in ["offline", "drained", "held"] {
+    for word in ["offline", "stopped", "drained", "held"] {
         let others = names(Some(word));
         sentences.extend((!others.is_empty()).then(|| format!("{} {word}: {}.", others.len(), named(&others))));
     }

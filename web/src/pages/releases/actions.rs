@@ -5,7 +5,7 @@ use dashboard::releases::{qualified, set_warning};
 use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 
-use super::state::NamePage;
+use super::state::{Action, NamePage};
 use crate::components::confirm::on_escape;
 use crate::components::focus;
 use crate::components::reactive::{click, effect, text};
@@ -13,16 +13,6 @@ use crate::rest;
 use crate::rest::versions::Undo;
 
 const CANCEL_ID: &str = "action-cancel";
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
-    Abort,
-    /// Grants all turns at once.
-    Hurry,
-    Retry,
-    /// Withdraws an aborted candidate.
-    Dismiss,
-}
 
 impl Action {
     pub(super) fn control(self) -> Control {

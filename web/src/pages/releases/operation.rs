@@ -10,11 +10,12 @@ use grapevine_control::wire::release_status::{ReleaseOut, ReleaseState};
 use grapevine_control::wire::rollout::StagesState;
 use leptos::prelude::*;
 
-use super::actions::{Action, confirmation};
+use super::actions::confirmation;
 use super::overview::Facts;
-use super::state::{NamePage, Question};
+use super::state::{Action, NamePage, Question};
+use crate::components::action::{ActionButton, request};
 use crate::components::focus;
-use crate::components::reactive::{Flag, click, flag, memo, part, rows};
+use crate::components::reactive::{Flag, click, flag, memo, part, rows, text};
 use crate::pages::{remedies, rollback};
 use crate::recent_frames::remaining_s;
 use crate::rest;
@@ -86,9 +87,12 @@ fn controls(page: NamePage, facts: Facts, home: &'static str) -> AnyView {
         focus::soon(rollback::CANCEL_ID);
     };
     let may_steer = memo(move || page.offers(Control::Steer));
+    let is_busy = RwSignal::new(false);
     let toggle = move || match state.get().filter(|_| may_steer.get())? {
-        StagesState::Running => Some(pace_button(page, "Pause", "stages/pause", "Paused the rollout.", home)),
-        StagesState::Paused => Some(pace_button(page, "Resume", "stages/resume", "Resumed the rollout.", home)),
+        StagesState::Running => Some(pace_button(page, is_busy, "Pause", "stages/pause", "Paused the rollout.", home)),
+        StagesState::Paused => {
+            Some(pace_button(page, is_busy, "Resume", "stages/resume", "Resumed the rollout.", home))
+        }
         StagesState::Promoted | StagesState::Aborted | StagesState::Superseded => None,
     };
     view! {
@@ -107,17 +111,24 @@ fn controls(page: NamePage, facts: Facts, home: &'static str) -> AnyView {
 /// Renders the button that pauses or resumes the rollout, which is the primary action while that is open.
 fn pace_button(
     page: NamePage,
+    is_busy: RwSignal<bool>,
     label: &'static str,
     action: &'static str,
     done: &'static str,
     home: &'static str,
 ) -> AnyView {
-    let send = move |_| {
-        let changed_at = untrack(|| page.release.map(|release| release.changed_at.clone())).unwrap_or_default();
-        page.send(done, async move |user, id| rest::releases::control(&user, &id, action, &changed_at, false).await);
+    let send = request(move |_| {
+        let changed_at = page.release.map(|release| release.changed_at.clone()).unwrap_or_default();
+        let (owner, id) = (page.owner(), page.id.get_value());
         focus::by_id(home).iter().for_each(focus::focus_without_scroll);
-    };
-    view! { <button type="button" class="primary" on:click=click(send)>{label}</button> }.into_any()
+        async move {
+            let result = rest::releases::control(&owner, &id, action, &changed_at, false).await;
+            page.refresh();
+            result.map(|()| done.to_owned())
+        }
+    });
+    view! { <ActionButton session=page.session label=text(move || label) request=send class="primary" is_busy=is_busy /> }
+        .into_any()
 }
 
 fn question(page: NamePage, home: &'static str) -> AnyView {

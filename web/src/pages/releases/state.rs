@@ -8,11 +8,21 @@ use grapevine_control::wire::release_status::ReleaseOut;
 use leptos::prelude::*;
 use shared::ids::{FileId, UserId};
 
-use super::actions::Action;
 use crate::refetch::{Fetched, refetch};
 use crate::rest::fleet::Page;
 use crate::session::Session;
 use crate::{rest, tasks, user};
+
+/// An action on a rollout that needs a confirmation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Abort,
+    /// Grants all turns at once.
+    Hurry,
+    Retry,
+    /// Withdraws an aborted candidate.
+    Dismiss,
+}
 
 /// What a page asks the user to confirm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,8 +92,13 @@ impl NamePage {
         let done = done.to_owned();
         tasks::spawn(async move {
             self.session.report(request(user, id).await, done);
-            self.requests.try_update(|count| *count += 1);
+            self.refresh();
         });
+    }
+
+    /// Does nothing if the user has left the page.
+    pub(super) fn refresh(self) {
+        self.requests.try_update(|count| *count += 1);
     }
 
     async fn fetch(self) {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use pulldown_cmark::{CowStr, Event, HeadingLevel, Options, Parser, Tag, TagEnd, html};
 
 use super::files::File;
-use super::page::Frame;
 
 /// A heading, and the plain text up to the next one.
 #[derive(Debug)]
@@ -85,7 +84,8 @@ fn path_on_server(link: &str) -> Option<&str> {
     link.strip_prefix("http://127.0.0.1:8000/").or_else(|| link.strip_prefix("http://localhost:8000/"))
 }
 
-pub(super) fn to_html(page: &File, sections: &[Section], Frame { root, has_dashboard }: Frame<'_>) -> String {
+/// `root` is the relative URL of the manual's index.
+pub(super) fn to_html(page: &File, sections: &[Section], root: &str, has_dashboard: bool) -> String {
     let mut anchors = sections.iter().map(|section| CowStr::from(section.anchor.as_str()));
     let converted = events(page).map(|mut event: Event<'_>| {
         match &mut event {
@@ -132,7 +132,7 @@ mod tests {
     fn only_links_to_other_files_of_the_manual_change() {
         let page =
             page("[a](../operate/backup.md#b) [c](#d) [e](../../CHANGELOG.md) [f](https://example.org/CHANGELOG.md)");
-        let html = to_html(&page, &[], "../");
+        let html = to_html(&page, &[], "../", true);
         let links: Vec<_> = html.split('"').skip(1).step_by(2).collect();
         assert_eq!(links, ["../operate/backup#b", "#d", "../changelog", "https://example.org/CHANGELOG.md"]);
     }

@@ -24,7 +24,7 @@ impl Frame<'_> {
     pub(super) fn page(self, page: &File) -> String {
         let sections = markdown::sections(page);
         let title = sections.first().map_or_default(|first| first.heading.as_str());
-        let body = markdown::to_html(page, &sections, self);
+        let body = markdown::to_html(page, &sections, self.root, self.has_dashboard);
         self.fill(title, "", &body, &self.sidebar(page.address(), &sections))
     }
 

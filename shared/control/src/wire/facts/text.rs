@@ -60,6 +60,7 @@ impl ActivityOut {
     /// Returns `None` if the machine is doing nothing.
     pub fn word(&self) -> Option<&'static str> {
         Some(match (self.state, self.purpose) {
+            _ if self.step == Some(Step::Unpacking) => "unpacking",
             (ActivityState::Updating, Purpose::Release) => "updating",
             (ActivityState::Updating, Purpose::Restart) => "restarting",
             (ActivityState::Updating, Purpose::Drain) => "draining",
@@ -67,7 +68,6 @@ impl ActivityOut {
             (ActivityState::Soaking, _) => "soaking",
             (ActivityState::Failed, _) => "failed",
             (ActivityState::Waiting, _) => "waiting",
-            (ActivityState::Downloading, _) if self.step == Some(Step::Unpacking) => "unpacking",
             (ActivityState::Downloading, _) => "downloading",
             (ActivityState::Passed, _) => "passed",
             (ActivityState::None, _) => return None,
