@@ -57,7 +57,7 @@ mod slow {
         if browser.eval(is_server).await.unwrap() == true {
             press("ArrowRight", 1).await;
         }
-        let panel = "[...document.querySelectorAll('.deeds button')].find(button => button.checkVisibility() && button.textContent ===";
+        let panel = "[...document.querySelectorAll('.deeds button')].find(button => button.checkVisibility() && button.ariaBusy !== 'true' && button.textContent ===";
         for (action, up) in [("Kill", 4), ("Rejoin", 5)] {
             browser
                 .wait_until(&format!("const button = {panel} '{action}'); button?.click(); return Boolean(button)"))

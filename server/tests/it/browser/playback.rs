@@ -78,7 +78,7 @@ mod slow {
         browser.click_button("Kill").await;
         browser.wait_for_text("peers-up", "19 of 20 up").await;
         let share = "const share = [...document.querySelectorAll('.deeds label')].find(label => /Percentage/.test(label.textContent)).querySelector('input')";
-        browser.eval(&format!("{share}; share.value = 20; share.dispatchEvent(new Event('change'))")).await.unwrap();
+        browser.eval(&format!("{share}; share.value = 20; share.dispatchEvent(new Event('input'))")).await.unwrap();
         browser.click_button("Drop 20 % of messages").await;
         browser.wait_for_text("sim-faults", "20% message loss").await;
         browser.click_button("Step").await;
