@@ -2,6 +2,8 @@
 //!
 //! Each record is a tag byte and one big-endian field. Only literals, patches and the manifest are followed by data.
 
+use std::time::Duration;
+
 use crate::ids::{ChunkHash, ContentHash};
 
 pub const MEDIA_TYPE: &str = "application/vnd.grapevine.delta";
@@ -26,6 +28,9 @@ pub const BASE_CHUNKS_HEADER: &str = "x-delta-base-chunks";
 pub const LANE_HEADER: &str = "x-delta-lane";
 /// How many requests share a body that is divided. Each takes the next block when it has room.
 pub const LANES: usize = 4;
+/// How long the server lets a streamed lane wait for the others. If a proxy has refused them, this one may hold the client's
+/// only slot there, so the wait is short.
+pub const MEETING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Begins each block of a lane, before its number and its length, of 8 bytes each. No record has this tag.
 pub const BLOCK_TAG: u8 = 8;
 /// Maximum size of a [`DeltaRecord::Manifest`]: more than 200,000 chunks.

@@ -3,7 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select, try_join_all};
+use futures_util::future::{Either, ready, select};
+use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use grapevine_base::names::{Name, QualifiedName};
 use grapevine_control::rollout::rollback::Goal;
@@ -18,7 +19,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use shared::content::block_patch::Checksums;
 use shared::ids::{ContentHash, UserId};
 use shared::wire::delta_upload;
-use shared::wire::delta_upload::LANE_HEADER;
+use shared::wire::delta_upload::{LANE_HEADER, MEETING_TIMEOUT};
 use shared::wire::identity::IdentityOut;
 use shared::wire::names::{EntryOut, RollbackIn};
 use shared::wire::rest::FileOut;
@@ -36,8 +37,8 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// For a request that may first have to fetch a version from the bucket.
 const CONTENT_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// How long the first lane of an upload may take to report a refusal that has ended another lane.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the other lanes of an upload may take to end after one has failed.
+const ENDING_TIMEOUT: Duration = MEETING_TIMEOUT.saturating_add(Duration::from_secs(2));
 
 /// Why content is uploaded.
 #[derive(Debug, Clone, Copy)]
@@ -234,16 +235,24 @@ impl Client {
             let lane = self.request(Method::PUT, &path).header(CONTENT_TYPE, delta_upload::MEDIA_TYPE);
             upload(lane.header(LANE_HEADER, format!("{id}/{number}")).body(body))
         });
-        match select(first, try_join_all(others)).await {
-            Either::Left((response, _others)) => response?.json(),
-            Either::Right((Ok(_), first)) => first.await?.json(),
+        let mut failures = others.collect::<FuturesUnordered<_>>().filter_map(|response| ready(response.err()));
+        let response = match select(first, failures.next()).await {
+            Either::Left((response, _failures)) => response,
+            Either::Right((None, first)) => first.await,
             // The server's refusal of the upload also ends the other lanes, and the first lane has the reason. Without one,
             // a proxy has refused this lane, and the others would send the rest in vain.
-            Either::Right((Err(error), first)) => {
+            Either::Right((Some(error), first)) => {
                 let interrupted = |_| ClientError::Interrupted(self.endpoint.place.clone(), error.to_string());
-                timeout(REFUSAL_TIMEOUT, first).await.map_err(interrupted)??.json()
+                timeout(ENDING_TIMEOUT, first).await.map_err(interrupted)?
             }
+        };
+
+        // A proxy that allows one upload may have refused the first lane and admitted another. It notices a closed
+        // connection only when the server reads, so it would refuse the next attempt until the server has ended that lane.
+        if response.as_ref().is_err_and(|error| error.kind().is_none()) {
+            let _ended = timeout(ENDING_TIMEOUT, failures.count()).await;
         }
+        response?.json()
     }
 
     /// Returns whether the server is `localhost`.

@@ -15,7 +15,7 @@ use shared::wire::delta_upload::{LANE_HEADER, LANES};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -38,8 +38,8 @@ struct LongLink {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     None,
-    /// Closes the lane that arrives last. After an earlier refusal, the client might never send the remaining lanes.
-    RefuseLastLane,
+    /// Allows one upload at a time, and refuses every lane but the one with this number.
+    AdmitLane(usize),
     /// Delivers only the start of what an extra connection is sent, and keeps it open.
     HangExtra,
 }
@@ -50,12 +50,13 @@ impl LongLink {
         let addr = listener.local_addr().unwrap();
         let all_heads = Arc::<Mutex<Vec<_>>>::default();
         let heads = Arc::clone(&all_heads);
+        let slot = Arc::new(Semaphore::new(1));
         let mut relay = JoinSet::new();
         relay.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((client, _)) = listener.accept().await {
                 let Ok(server) = TcpStream::connect(("127.0.0.1", target)).await else { continue };
-                connections.spawn(relay_one(client, server, fault, Arc::clone(&heads)));
+                connections.spawn(relay_one(client, server, fault, Arc::clone(&heads), Arc::clone(&slot)));
             }
         });
         Self { addr, heads: all_heads, _relay: relay }
@@ -74,21 +75,33 @@ fn count(heads: &[Head], text: &str) -> usize {
     heads.iter().filter(|(_, head)| String::from_utf8_lossy(head).contains(text)).count()
 }
 
-async fn relay_one(client: TcpStream, server: TcpStream, fault: Fault, heads: Arc<Mutex<Vec<Head>>>) -> io::Result<()> {
+async fn relay_one(
+    client: TcpStream,
+    server: TcpStream,
+    fault: Fault,
+    heads: Arc<Mutex<Vec<Head>>>,
+    slot: Arc<Semaphore>,
+) -> io::Result<()> {
     let mut first = [0];
     client.peek(&mut first).await?;
     let hangs = fault == Fault::HangExtra && first == [EXTRA_FIRST_BYTE];
 
-    let mut reads = 0;
-    let inspect = move |data: &[u8]| {
-        let head = data[..data.len().min(HEAD_BYTES)].to_vec();
-        let is_lane = String::from_utf8_lossy(&head).contains(LANE_HEADER);
-        let mut heads = heads.lock();
-        heads.push((reads, head));
+    let (mut reads, mut permit) = (0, None);
+    let inspect = |data: &[u8]| {
+        let head = &data[..data.len().min(HEAD_BYTES)];
+        heads.lock().push((reads, head.to_vec()));
         reads += 1;
 
-        let is_refused = fault == Fault::RefuseLastLane && is_lane && count(&heads, LANE_HEADER) == LANES;
-        !is_refused
+        let Fault::AdmitLane(admitted) = fault else { return true };
+        if !head.starts_with(b"PUT ") {
+            return true;
+        }
+        let head = String::from_utf8_lossy(head);
+        let lane = head.lines().find(|line| line.starts_with(LANE_HEADER));
+        if lane.is_none_or(|line| line.ends_with(&format!("/{admitted}"))) {
+            permit = slot.try_acquire().ok();
+        }
+        permit.is_some()
     };
 
     let (from_client, to_client) = client.into_split();
@@ -133,16 +146,21 @@ mod slow {
     async fn large_push_takes_four_lanes_or_does_without_them() {
         let fleet = Fleet::open(0, &["--allowed-host", "127.0.0.2"]);
         let workspace = Workspace::new(&fleet);
-        for (seed, size_mib, fault, lanes) in
-            [(1, 2, Fault::None, 0), (2, 33, Fault::None, 4), (3, 33, Fault::RefuseLastLane, 4)]
-        {
+        // After a refusal, the client may never send the remaining lanes.
+        for (seed, size_mib, fault, lanes, single_requests) in [
+            (1, 2, Fault::None, 0..=0, 1),
+            (2, 33, Fault::None, LANES..=LANES, 0),
+            (3, 33, Fault::AdmitLane(0), 1..=LANES, 1),
+            (4, 33, Fault::AdmitLane(2), 1..=LANES, 1),
+        ] {
             let link = LongLink::open(0, fleet.port, fault).await;
             let content = random_bytes(seed, size_mib * MIB);
             workspace.write("app", &content);
             workspace.run(&format!("push app --retry-for 0 --url http://{}", link.addr));
 
-            assert_eq!(link.count(LANE_HEADER), lanes, "{seed}");
-            assert_eq!(link.count("PUT /names/app"), lanes.max(1) + usize::from(fault != Fault::None), "{seed}");
+            let sent_lanes = link.count(LANE_HEADER);
+            assert!(lanes.contains(&sent_lanes), "{seed}: {sent_lanes}");
+            assert_eq!(link.count("PUT /names/app") - sent_lanes, single_requests, "{seed}");
             workspace.run("pull app copy");
             assert!(fs::read(workspace.path("copy")).unwrap() == content, "the stored content of {seed} differs");
         }

@@ -13,7 +13,7 @@ use bytes::{Buf as _, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use grapevine_base::names::QualifiedName;
 use parking_lot::Mutex;
-use shared::wire::delta_upload::{BLOCK_TAG, LANE_HEADER, LANES, MEDIA_TYPE};
+use shared::wire::delta_upload::{BLOCK_TAG, LANE_HEADER, LANES, MEDIA_TYPE, MEETING_TIMEOUT};
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -22,11 +22,8 @@ use crate::extract::raw;
 use crate::headers::single_value::single;
 use crate::memory::{self, Reservation};
 
-/// How long a streamed lane waits for the others. If a proxy has refused them, this one may hold the client's only slot there,
-/// so it must end well before the client stops retrying.
-const MEETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a lane with a length. A buffering proxy passes each on only once it is complete, so on a slow link they
-/// arrive seconds apart, and a refusal would waste the whole upload.
+/// Replaces [`MEETING_TIMEOUT`] for a lane with a length. A buffering proxy passes each on only once it is complete, so on a
+/// slow link they arrive seconds apart, and a refusal would waste the whole upload.
 const BUFFERED_MEETING_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_ID_BYTES: usize = 64;
 const HEAD_BYTES: usize = 17;
