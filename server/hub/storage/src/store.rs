@@ -345,8 +345,8 @@ impl Store {
         self.db.read(move |connection| Ok(search::list(connection, &user, after.as_ref(), limit)?)).await
     }
 
-    /// Returns up to `limit` files whose names contain `name`, starting after the cursor `after`. Scans every file
-    /// visible to `user`.
+    /// Returns up to `limit` files whose names contain `name`, starting after the cursor `after`. May scan the
+    /// catalogue.
     pub async fn find(
         &self,
         user: UserId,

@@ -133,6 +133,7 @@ pub(super) fn find(
         FileOrder::Name => (name_key, ">", "ASC"),
         FileOrder::Largest => ("v.size_bytes", "<", "DESC"),
     };
+    // Breaking ties by `v.file`, not by the equal `f.id`, lets SQLite read the latest updates from the index of stamps.
     let select = format!(
         "{} AND v.version = f.version
          WHERE f.deleted = 0 AND (f.owner = ?1 OR f.id IN (SELECT file FROM shares WHERE target = ?1))
@@ -141,7 +142,7 @@ pub(super) fn find(
                 SELECT {key}, f.id FROM files f JOIN versions v ON v.file = f.id AND v.version = (
                     SELECT max(version) FROM versions WHERE file = f.id AND version <= f.version - f.deleted)
                 WHERE f.id = ?3))
-         ORDER BY {key} {direction}, f.id {direction} LIMIT ?4",
+         ORDER BY {key} {direction}, v.file {direction} LIMIT ?4",
         select_versions!(""),
         sql.pick("instr(fold(v.name)", "strpos(v.folded")
     );
