@@ -22,6 +22,7 @@ use crate::findings::Findings;
 use crate::pages::files::Listing;
 use crate::pages::header::Header;
 use crate::pages::live::{DemoControls, Live, ReleasePanel};
+use crate::pages::live_commands::LiveCommands;
 use crate::pages::uploads::Uploads;
 use crate::session::Session;
 use crate::{departure, lazy_modules, rest, server_url, sign_in, user};
@@ -64,6 +65,7 @@ fn dashboard(identity: Option<&IdentityOut>) -> impl IntoView + use<> {
     provide_context(findings.releases);
     provide_context(ReleasePanel(|| Box::pin(lazy_modules::release_panel())));
     provide_context(DemoControls(|| Box::pin(lazy_modules::demo())));
+    provide_context(LiveCommands(|| Box::pin(lazy_modules::live_commands())));
     provide_context(listing);
     provide_context(uploads);
     Some(view! {

@@ -52,6 +52,8 @@ parts! {
     files in operate: |session| view! { <Files session=session /> }.into_any();
     /// Loads the lessons panel.
     lessons in learn: |session| view! { <Lessons session=session /> }.into_any();
+    /// Loads the shell commands of the Live view.
+    live_commands in learn: crate::pages::live_commands::list;
     /// Loads the Machines view.
     machines in operate: |session| view! { <Machines session=session /> }.into_any();
     /// Loads the dialog that reviews content before it is published.

@@ -9,7 +9,7 @@ pub mod header;
 pub mod inspector;
 pub mod lessons;
 pub mod live;
-mod live_commands;
+pub(crate) mod live_commands;
 mod local_peers;
 pub mod machines;
 pub mod network;

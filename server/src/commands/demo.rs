@@ -17,6 +17,7 @@ use grapevine_api::limits::Limits;
 use grapevine_api::listener;
 use grapevine_api::public_url::AllowedHost;
 use grapevine_base::hint::quote;
+use grapevine_base::private_file;
 use grapevine_base::shutdown::Tasks;
 use grapevine_control::demo::{FIRST_RELEASE, HEALTH_FILE, NAME, OWNER, archive};
 use grapevine_control::wire::policy::{Policy, Stage};
@@ -95,6 +96,8 @@ impl Workload for Demo {
             policy: Some(policy),
             ..Artifact::new(name, path).into()
         };
+        // The deployer stores its state before the peer has started.
+        private_file::create_dir(dir)?;
         Ok((machine, Deployer::spawn(vec![Arc::new(service)], dir, self.options.clone(), tasks)))
     }
 

@@ -364,6 +364,8 @@ mod slow {
         let paths: Vec<String> = serde_json::from_value(browser.eval(paths).await.unwrap()).unwrap();
         assert!(paths.iter().any(|path| path == "/vine/files"), "{paths:?}");
         assert!(paths.iter().all(|path| path.starts_with("/vine/")), "{paths:?}");
-        browser.wait_until("return document.querySelector('.curl code').textContent.includes('/vine/files')").await;
+        browser.open_view("live").await;
+        browser.click(".curl summary").await;
+        browser.wait_until("return !!document.querySelector('.curl code')?.textContent.includes('/vine/files')").await;
     }
 }

@@ -24,6 +24,7 @@ pub(crate) async fn start(machines: u32) -> (Fleet, String) {
     let mut fleet = Fleet::open(machines, &["--demo"]);
     fleet.user = "demo";
     let path = wait_until_live(&fleet, machines, 1).await;
+    assert_eq!(fleet.server.process().count("failed to write"), 0);
     (fleet, path)
 }
 

@@ -15,7 +15,7 @@ pub fn LabLanes(lab: Signal<LabView>) -> impl IntoView {
             <i data-mood="work"></i>"working "
             <i data-mood="lock"></i>"holding the lock "
             <i data-mood="wait"></i>"waiting "
-            <i></i>"permit released or finished"
+            <i></i>"permit released or ended"
         </p>
     }
 }

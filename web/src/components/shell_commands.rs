@@ -106,9 +106,17 @@ pub fn Curl(commands: Signal<Vec<Command>>) -> impl IntoView {
     view! {
         <details class="curl" on:toggle=copy_only_command>
             <summary>"Copy as curl"</summary>
-            <Commands commands=commands />
-            <p class="muted" hidden=flag(|| !user::needs_token())>"First set GRAPEVINE_TOKEN to an API token."</p>
+            {curl_list(commands)}
         </details>
+    }
+    .into_any()
+}
+
+/// Renders what an open [`Curl`] shows.
+pub(crate) fn curl_list(commands: Signal<Vec<Command>>) -> AnyView {
+    view! {
+        <Commands commands=commands />
+        <p class="muted" hidden=flag(|| !user::needs_token())>"First set GRAPEVINE_TOKEN to an API token."</p>
     }
     .into_any()
 }

@@ -48,7 +48,7 @@ pub fn Lessons(session: Session) -> impl IntoView {
         });
         let steps =
             lesson.steps.iter().enumerate().map(|(number, step)| item(session, step, number, done)).collect_view();
-        Some(view! { <ol class="steps" data-testid="lesson" data-done=done.to_string()>{steps}</ol>{end} }.into_any())
+        Some(view! { {end}<ol class="steps" data-testid="lesson" data-done=done.to_string()>{steps}</ol> }.into_any())
     });
     let hint = text(move || {
         let hint = lesson().and_then(|lesson| session.model.with(|model| restart_hint(progress.get(), lesson, model)));

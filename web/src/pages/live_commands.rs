@@ -5,12 +5,27 @@ use shared::ids::{PeerId, UserId};
 use shared::wire::event::PeerState;
 use shared::wire::rest::{PeerAction, PeerActionIn};
 
-use crate::components::shell_commands::{Command, Curl, as_user};
+use crate::components::lazy::{Later, Loader};
+use crate::components::reactive::flag;
+use crate::components::shell_commands::{Command, as_user, curl_list};
 use crate::session::Session;
 use crate::{rest, user};
 
+/// Loads [`list`], which is not part of the first load.
+#[derive(Clone, Copy)]
+pub(crate) struct LiveCommands(pub(crate) Loader);
+
 pub(super) fn control(session: Session) -> AnyView {
-    view! { <Curl commands=Signal::derive(move || commands(session)) /> }.into_any()
+    let was_opened = RwSignal::new(false);
+    let list = use_context().map(|LiveCommands(loader)| {
+        view! { <Later session=session is_shown=flag(move || was_opened.get()) fetch=loader /> }.into_any()
+    });
+    view! { <details class="curl" on:toggle=move |_| was_opened.set(true)><summary>"Copy as curl"</summary>{list}</details> }
+        .into_any()
+}
+
+pub(crate) fn list(session: Session) -> AnyView {
+    curl_list(Signal::derive(move || commands(session)))
 }
 
 pub(super) fn upload(user: &UserId) -> Command {

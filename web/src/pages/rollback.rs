@@ -70,6 +70,8 @@ pub(crate) fn confirmation(
             let shown = shown.clone();
             click(move |_| {
                 if session.may_act() {
+                    // A plan that is on its way may show the change that this click causes.
+                    asked.set_value(None);
                     tasks::spawn(send(session, user.get_value(), shown.clone(), to, alone));
                     close(true);
                 }

@@ -234,12 +234,12 @@ mod slow {
         browser.wait_for_text("notice", "The rollback of alice/app.conf has changed, so the question has closed").await;
         browser.wait_for_count("[data-testid='rollback']", 0).await;
         browser.find("#roll-back-2").await;
-        for outcome in ["published as v4", "app.conf is unchanged"] {
-            browser.click("#roll-back-1").await;
-            browser.click("[data-testid='roll-back-confirm']").await;
-            browser.wait_for_text("notice", outcome).await;
-            browser.find("#roll-back-3").await;
-        }
+        browser.click("#roll-back-1").await;
+        browser.click("[data-testid='roll-back-confirm']").await;
+        browser.wait_for_text("notice", "published as v4").await;
+        browser.find("#roll-back-3").await;
+        // That rollback would now change nothing.
+        browser.wait_for_count("#roll-back-1", 0).await;
 
         browser.switch_user("bob").await;
         browser.wait_for_count("[data-testid='versions'] button", 4).await; // only Download

@@ -69,6 +69,9 @@ mod slow {
         browser.wait_for_attribute(LESSON, "data-done", "1").await;
         dead.restart();
         browser.wait_for_text("lesson-done", "Lesson complete").await;
+        browser
+            .wait_until("return [...document.querySelectorAll('.steps li')].every(it => it.checkVisibility())")
+            .await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

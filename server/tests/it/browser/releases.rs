@@ -92,6 +92,7 @@ mod slow {
         browser.wait_for_text("diff", "+keepalive 30;").await;
         browser.find("[data-testid='roll-back-confirm']").await.send_keys(ENTER).await.unwrap();
         browser.wait_for_text("operation", "Rollback to v1, as v4: finished").await;
+        browser.wait_for_count("[data-roll-back='1']", 0).await;
         browser.wait_for_text("release-change", "(rollback to v1)").await;
         browser.wait_for_text("release-change", "ann · ").await;
         assert_eq!(browser.console_errors().await, Vec::<String>::new());

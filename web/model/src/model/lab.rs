@@ -100,9 +100,13 @@ impl LabView {
     }
 }
 
-/// Describes a step as the log does, omitting the text of a logged message.
+/// Describes a step as the log does, omitting the text of a logged message. A thread also ends when its run is stopped.
 pub fn step_label(step: &LabStep) -> String {
-    if let LabStep::Logged { .. } = step { "logged message".to_owned() } else { step.to_string() }
+    match step {
+        LabStep::Logged { .. } => "logged message".to_owned(),
+        LabStep::Finished => "ended".to_owned(),
+        _ => step.to_string(),
+    }
 }
 
 /// Returns the category that sets a step's colour: `wait`, `work`, `lock` or `done`.

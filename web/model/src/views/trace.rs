@@ -28,7 +28,8 @@ pub fn summary(model: &Model, file: &FileId, name: &str, has_content: bool) -> O
     let reach = format!("{} to {}", if is_deleted { "Deletion known" } else { "Known" }, trace.known());
     let heading = view! { <h2>{format!("{name} v{}", state.version)}</h2> };
     if trace.rollout == Some(Rollout::Unknown) {
-        let note = "Only recent changes are traced. The Files view has the status of every file.";
+        let note =
+            "The server traces only its latest changes since it started. The Files view has the status of every file.";
         return Some(view! { {heading}<p class="muted">{note}</p> }.into_any());
     }
     let view = view! {

@@ -34,9 +34,12 @@ fn row(details: FileDetails, file: &FileOut, pending: RwSignal<Option<u64>>) -> 
         return view! { <li><span>{label}</span><span class="muted">"pruned"</span></li> }.into_any();
     }
     let path = format!("{}?version={version}", rest::file_path(&file.id));
+    let content = file.content_hash.clone();
     // Memoised so that a refresh does not recreate a focused button.
     let may_roll_back = memo(move || {
-        details.latest().is_some_and(|latest| latest.version != version && may_change(&session.user.get(), &latest))
+        details
+            .latest()
+            .is_some_and(|latest| latest.content_hash != content && may_change(&session.user.get(), &latest))
     });
     let is_open = memo(move || pending.get() == Some(version) && may_roll_back.get());
     let id = file.id.clone();

@@ -91,7 +91,7 @@ fn aborted_row(page: NamePage, number: u64, rollout: &AbortedOut) -> AnyView {
 fn version_row(page: NamePage, all: &[VersionOut], number: u64) -> Option<AnyView> {
     let index = all.iter().position(|version| version.file.version == number)?;
     let version = all.get(index)?;
-    let is_latest = index == 0;
+    let has_other_content = version.file.content_hash != all.first()?.file.content_hash;
     let is_base_kept = all.get(index + 1).is_none_or(|base| !base.file.pruned);
     let has_failed = all.first()?.outcome.is_some_and(|outcome| outcome.bad() > 0);
     let good = last_good(all).filter(|_| has_failed);
@@ -102,7 +102,7 @@ fn version_row(page: NamePage, all: &[VersionOut], number: u64) -> Option<AnyVie
     let outcome =
         view! { <span data-tone=tone.name()>{result}</span>" "<small class="muted">{remark}</small> }.into_any();
     let compare = (is_kept && is_base_kept).then(|| changes_button(page, number, Comparison::Version(number)));
-    let roll_back = (is_kept && !is_latest && page.offers(Control::RollBack)).then(|| {
+    let roll_back = (is_kept && has_other_content && page.offers(Control::RollBack)).then(|| {
         let ask = click(move |_| changes::ask_rollback(page, number));
         view! { <button type="button" aria-label=format!("Roll back… to v{number}") data-roll-back=number.to_string() on:click=ask>"Roll back…"</button> }
     });
