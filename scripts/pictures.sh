@@ -82,10 +82,10 @@ is_deployed() { [ "$(curl -s "$api/machines?deploys=ci/web/nginx" | grep -o '"st
 is_in_second_stage() { curl -s "$api/releases" | grep -q '"healthy":1,"trying":2'; }
 until_so is_deployed
 publish "Serve the site" 'keepalive_timeout 10;' --wait 1m
-publish "Keep connections open" 'keepalive_timeout 30;' --wait 1m
+publish "Keep connections open" 'keepalive_timeout 30;' --wait 3m
 client policy web/nginx --stages 1,50%,100% --max-parallel 2 --soak 15s
 publish "Enable HTTP/3" 'listen 443 http4;' --wait 1m || true
-publish "Enable HTTP/3" 'listen 443 quic reuseport;\nkeepalive_timeout 65;'
+publish "Enable HTTP/3" 'listen 443 quic reuseport;\nkeepalive_timeout 65;' --detach
 until_so is_in_second_stage
 picture releases.png "#releases/ci/web/nginx"
 picture dark.png "#live" --blink-settings=preferredColorScheme=0
