@@ -91,7 +91,7 @@ pub(crate) fn set_access(
     &IdentityOut { role, reads_only, scoped, authenticated, session, no_experiments, demo, downloads, .. }: &IdentityOut,
 ) {
     ACCESS.with(|current| {
-        current.set(Access { role, reads_only, scoped, authenticated, session, no_experiments, demo, downloads })
+        current.set(Access { role, reads_only, scoped, authenticated, session, no_experiments, demo, downloads });
     });
 }
 
