@@ -14,7 +14,9 @@ const GAP: u16 = 8;
 /// Returns free ports, consecutive where possible. All test processes of a build take their ports from one cycle, so no
 /// other test gets these until it has gone round.
 pub fn free_ports<const N: usize>() -> [u16; N] {
-    let cursor = env::current_exe().unwrap().with_file_name("test-ports");
+    // Each test program has a directory of its own, below the one that Cargo locks.
+    let program = env::current_exe().unwrap();
+    let cursor = program.ancestors().find(|dir| dir.join(".cargo-lock").exists()).unwrap().join("test-ports");
     let mut ports = [0; N];
     test_run::update(&cursor, |last: Option<u16>| {
         // Other builds on this machine start elsewhere.
