@@ -22,13 +22,16 @@ mod slow {
     #[tokio::test(flavor = "multi_thread")]
     async fn killed_process_advances_the_lesson_raises_an_alarm_and_is_replayed() {
         let fleet = Fleet::open(0, &[]);
-        let (mut victim, _survivor) = (fleet.peer("web-1", &[]), fleet.peer("web-2", &[]));
+        let mut victim = fleet.peer("web-1", &[]);
         let browser = Browser::open(&format!("{}/ui/", fleet.url)).await;
-        browser.wait_for_text("headline", "2 of 2 machines online").await;
+        browser.wait_for_text("headline", "1 of 1").await;
         browser.click("[data-testid='learn']").await;
         choose(&browser, "Kill the first-hop peer").await;
         browser.wait_for_text("lesson", "First upload a file").await;
         fleet.upload("first.conf", b"v1").await;
+        browser.wait_for_text("file-way", "content: 1 of 1").await;
+        // Had it started earlier, it might have passed the update on, and the victim would be on the second ring.
+        let _survivor = fleet.peer("web-2", &[]);
         browser.wait_for_text("file-way", "2 of 2 machines done").await;
         browser.wait_for_text("lesson", "kill -9").await;
 

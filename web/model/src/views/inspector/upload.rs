@@ -104,7 +104,7 @@ mod tests {
             machines.extend([("a", RolloutState::Done, Some(5)), ("b", RolloutState::Skipped, None)]);
             let html = html(&machines);
             assert_eq!(html.matches("&lt;b&gt;").count(), MAX_UNFINISHED);
-            assert!(html.contains("and 2 more") && html.contains("at most 3 hops"), "{html}");
+            assert!(html.contains("and 3 more") && html.contains("at most 3 hops"), "{html}");
         }
     }
 }
