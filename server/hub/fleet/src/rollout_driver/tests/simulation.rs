@@ -33,11 +33,47 @@ mod world;
 
 mod slow {
     use std::collections::BTreeMap;
+    use std::thread;
+
+    use parking_lot::Mutex;
 
     use super::shrink::run_seed;
 
     /// Shrinking a script takes about a hundred runs.
     const MAX_SHRUNK: usize = 3;
+
+    #[derive(Default)]
+    struct Totals {
+        promotions: usize,
+        aborts: usize,
+        ticks_at_limit: u64,
+        outcomes: BTreeMap<&'static str, usize>,
+        refusals: usize,
+        failed: Vec<u64>,
+    }
+
+    fn run(seed: u64, totals: &Mutex<Totals>) {
+        let result = run_seed(seed);
+        let mut totals = totals.lock();
+        match result {
+            Ok(runner) => {
+                totals.promotions += runner.promoted.len();
+                totals.aborts += runner.aborted.len();
+                totals.ticks_at_limit += runner.ticks_at_limit;
+                totals.refusals += runner.withdrawals.refusals;
+                for record in &runner.world.database.journal.records {
+                    *totals.outcomes.entry(record.operation.outcome.word()).or_default() += 1;
+                }
+            }
+            Err((script, failure)) => {
+                eprintln!("seed {seed} {:.300}\n{script}", failure.message);
+                if totals.failed.len() < MAX_SHRUNK {
+                    eprintln!("reduced:\n{}", script.shrink(&failure));
+                }
+                totals.failed.push(seed);
+            }
+        }
+    }
 
     #[test]
     fn random_operations_and_faults_break_no_promise() {
@@ -45,32 +81,17 @@ mod slow {
         let (first, end) = seeds.split_once("..").unwrap();
         let seeds = first.parse().unwrap()..end.parse().unwrap();
 
-        let mut promotions = 0;
-        let mut aborts = 0;
-        let mut ticks_at_limit = 0;
-        let mut outcomes = BTreeMap::<_, usize>::new();
-        let mut refusals = 0;
-        let mut failed = Vec::new();
-        for seed in seeds.clone() {
-            match run_seed(seed) {
-                Ok(runner) => {
-                    promotions += runner.promoted.len();
-                    aborts += runner.aborted.len();
-                    ticks_at_limit += runner.ticks_at_limit;
-                    refusals += runner.withdrawals.refusals;
-                    for record in &runner.world.database.journal.records {
-                        *outcomes.entry(record.operation.outcome.word()).or_default() += 1;
-                    }
-                }
-                Err((script, failure)) => {
-                    eprintln!("seed {seed} {:.300}\n{script}", failure.message);
-                    if failed.len() < MAX_SHRUNK {
-                        eprintln!("reduced:\n{}", script.shrink(&failure));
-                    }
-                    failed.push(seed);
-                }
+        // This test outlasts all others, so it can use every core.
+        let remaining = Mutex::new(seeds.clone());
+        let next_seed = || remaining.lock().next();
+        let totals = Mutex::default();
+        thread::scope(|scope| {
+            for _ in 0..thread::available_parallelism().unwrap().get() {
+                scope.spawn(|| std::iter::from_fn(next_seed).for_each(|seed| run(seed, &totals)));
             }
-        }
+        });
+
+        let Totals { promotions, aborts, ticks_at_limit, outcomes, refusals, failed } = totals.into_inner();
         assert!(failed.is_empty(), "these seeds failed: {failed:?}");
 
         let count = seeds.count();
