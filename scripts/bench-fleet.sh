@@ -5,7 +5,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=/dev/null
 . scripts/say.sh
 
-PACKAGES=(curl iproute2 openssh-client openssh-server python3 python3-libtorrent python3-pip rsync syncthing time)
+PACKAGES=(curl iproute2 linux-perf openssh-client openssh-server python3 python3-libtorrent python3-pip rsync syncthing time)
 
 # Elsewhere, the operator installs the tools, and the benchmark reports any that are missing.
 if have apt-get; then apt_install "${PACKAGES[@]}" >&2; fi

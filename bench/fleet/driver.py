@@ -28,6 +28,8 @@ class Setup:
     local_peers: int
     # Whether each delivery starts from a new copy of the source, without a cache.
     is_fresh: bool = False
+    # Whether to count the system calls and context switches of the server and the first receiver.
+    counts_calls: bool = False
 
 
 @dataclass(frozen=True)
@@ -122,10 +124,13 @@ class Driver(ABC):
     def io_bytes(self) -> dict[str, int]:
         """Returns the bytes that the client, the server and the first receiver have read and written so far."""
         totals = dict(self._command_io)
-        for host, role in enumerate(("server", "peer")):
-            if host in self.daemons:
-                totals |= self.daemons[host].io_bytes(role)
+        for role, job in self.observed_daemons().items():
+            totals |= job.io_bytes(role)
         return totals
+
+    def observed_daemons(self) -> dict[str, Job]:
+        """Returns the server and the first receiver by their roles, as far as they are running."""
+        return {role: self.daemons[host] for host, role in enumerate(("server", "peer")) if host in self.daemons}
 
     def start_daemon(self, host: int, *command: Argument, piped: bool = False) -> None:
         log = self.setup.root / f"daemon-{host}.log"

@@ -134,6 +134,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--payload", choices=[*GENERATED, *PUBLISHED], help="a kind of release, instead of --files and --kib")
     add("--fresh", action="store_true", help="deliver from a new copy of the source, without a client's cache")
     add("--text", action="store_true", help="generate JSON lines instead of random bytes")
+    add("--count-calls", action="store_true", help="count Grapevine's system calls and context switches")
     add("--seed", type=int, default=1, help="seed of the payload (default: 1)")
     add("--rounds", type=positive, default=1, help="deliveries with new content to the same daemons (default: 1)")
     add("--timeout", type=positive, default=330, metavar="S", help="limit of startup and each delivery (default: 330)")
@@ -176,7 +177,7 @@ def run_tool(run: Run, hosts: Hosts, args: argparse.Namespace) -> Fields:
         root = Path(scratch)
         try:
             payload = generate(root / "source", args)
-            driver = run.driver(Setup(hosts, payload, root, run.binary, args.local_peers, args.fresh))
+            driver = run.driver(Setup(hosts, payload, root, run.binary, args.local_peers, args.fresh, args.count_calls))
             return measure(
                 driver,
                 rounds=args.rounds,

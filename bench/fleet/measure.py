@@ -5,9 +5,10 @@ import signal
 import statistics
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from call_counts import count_calls
 from driver import Driver
 from grapevine_drivers import Cluster
 from hosts import BenchmarkError, run
@@ -66,13 +67,16 @@ def deliver(driver: Driver, timeout_s: int) -> Fields:
     hosts, size_bytes = driver.hosts, driver.setup.payload.size_bytes()
     os.sync()
     io_before = driver.io_bytes()
-    with time_limit("delivery", timeout_s):
-        traffic_before, cpu_before, start = hosts.traffic(), cpu_seconds(), time.monotonic()
-        finished = driver.deliver()
-        wall_s = time.monotonic() - start
-        cpu_s, traffic = cpu_seconds() - cpu_before, hosts.traffic().since(traffic_before)
-        driver.finish()
-    pause(driver)
+    with ExitStack() as counters:
+        counted = driver.observed_daemons() if driver.setup.counts_calls and isinstance(driver, Cluster) else {}
+        counts = {role: counters.enter_context(count_calls(job.process.pid)) for role, job in counted.items()}
+        with time_limit("delivery", timeout_s):
+            traffic_before, cpu_before, start = hosts.traffic(), cpu_seconds(), time.monotonic()
+            finished = driver.deliver()
+            wall_s = time.monotonic() - start
+            cpu_s, traffic = cpu_seconds() - cpu_before, hosts.traffic().since(traffic_before)
+            driver.finish()
+        pause(driver)
     io = {name: total - io_before.get(name, 0) for name, total in driver.io_bytes().items()}
     for host in hosts.receivers:
         # Payloads have no hidden files, but tools keep their state in some.
@@ -89,6 +93,9 @@ def deliver(driver: Driver, timeout_s: int) -> Fields:
         "max_received_bytes": max(received),
         **io,
     }
+    files = len(driver.setup.payload.files)
+    for role, totals in counts.items():
+        fields |= {f"{role}_{name}_per_file": total / files for name, total in totals.items()}
     if hosts.build_host:
         fields["uploaded_bytes"] = traffic.sent[hosts.source]
         fields["source_received_bytes"] = traffic.received[hosts.source]
