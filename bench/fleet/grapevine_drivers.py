@@ -179,7 +179,8 @@ class Upload(Push):
         self._download()
 
     def _upload(self) -> None:
-        push: list[Argument] = [self.setup.binary, "push", self._published(), "--name", NAME, *self.client_flags]
+        flags = ["--name", NAME, *self.client_flags, "--detach"]
+        push: list[Argument] = [self.setup.binary, "push", self._published(), *flags]
         self.run_commands("client", {self.hosts.source: push})
 
     def _download(self) -> list[float]:
