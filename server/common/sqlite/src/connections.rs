@@ -134,7 +134,9 @@ pub(super) fn connect(path: &Path, access: Access) -> rusqlite::Result<Connectio
 
 /// Enables WAL mode and checkpointing on close. Call only after validating the database.
 pub(super) fn enable_wal(connection: &Connection) -> rusqlite::Result<()> {
-    connection.execute_batch("PRAGMA journal_mode = WAL")?;
+    // A job's savepoint keeps the former content of each page that it changes. In a temporary file, that would triple the
+    // writes of a commit. Migrations, whose savepoint can be as large as the database, have run by now.
+    connection.execute_batch("PRAGMA journal_mode = WAL; PRAGMA temp_store = MEMORY")?;
     // The first read creates the WAL.
     probe(connection)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false).map(drop)

@@ -337,12 +337,15 @@ fn in_savepoint<T, E: From<DbError>>(
     connection: &Connection,
     work: impl FnOnce(&Connection) -> Result<T, E>,
 ) -> Result<T, E> {
-    connection.execute_batch("SAVEPOINT job").map_err(DbError::from)?;
+    let run = |sql| connection.prepare_cached(sql)?.execute([]).map(drop);
+    run("SAVEPOINT job").map_err(DbError::from)?;
     let result = work(connection);
     // The savepoint no longer exists if the error rolled back the whole transaction.
     if !connection.is_autocommit() {
-        let end = if result.is_ok() { "RELEASE job" } else { "ROLLBACK TO job; RELEASE job" };
-        connection.execute_batch(end).map_err(DbError::from)?;
+        if result.is_err() {
+            run("ROLLBACK TO job").map_err(DbError::from)?;
+        }
+        run("RELEASE job").map_err(DbError::from)?;
     }
     result
 }
@@ -522,5 +525,26 @@ mod tests {
         };
         assert!(fill(1_000_000).await.unwrap_err().is_disk_full());
         assert_eq!(fill(100).await.unwrap(), 1);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn job_writes_nothing_before_its_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        let fill = "CREATE TABLE pages (data BLOB); INSERT INTO pages SELECT zeroblob(3000) FROM json_each(
+                        '[' || rtrim(replace(hex(zeroblob(50)), '0', '0,'), ',') || ']')";
+        let db = open(&dir.path().join("db"), fill);
+        let writes = || {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+            counters.lines().find(|line| line.starts_with("syscw")).unwrap().to_owned()
+        };
+
+        let job = db.write(move |connection| {
+            let before = writes();
+            let changed = connection.execute("UPDATE pages SET data = randomblob(3000)", [])?;
+            Ok::<_, DbError>((changed, before, writes()))
+        });
+        let (changed, before, after) = job.await.unwrap();
+        assert_eq!((changed, after), (100, before));
     }
 }
