@@ -19,6 +19,8 @@ use crate::sharing::copy_whole;
 
 /// Ends the name of a layered blob's directory.
 pub const LAYERED_SUFFIX: &str = ".layers";
+/// A *small* blob has up to this size. It is received into memory, and is never layered.
+pub const MAX_SMALL_BYTES: u64 = 64 << 10;
 pub const LAYOUT_FILE: &str = "layout";
 /// The subdirectory for a peer's downloads.
 pub const PARTIAL_DIR: &str = "partial";
@@ -107,13 +109,33 @@ fn open_with(
     hash: ContentHash,
     open_layered: fn(&Path) -> Result<Blob, OpenError>,
 ) -> Result<Blob, OpenError> {
-    let attempt = || match open_file(CWD, &plain_path(dir, hash)) {
-        Ok((file, len)) => Ok(Blob::new(Layout::whole(hash.to_string(), len), Arc::new(file), Vec::new())),
-        Err(OpenError::Missing) => open_layered(&layered_path(dir, hash)),
-        Err(error) => Err(error),
-    };
-    // Another copy may have replaced the blob between two steps.
-    attempt().or_else(|_| attempt())
+    match open_plain(dir, hash) {
+        Err(OpenError::Missing) => open_after_plain(dir, hash, open_layered),
+        opened => opened,
+    }
+}
+
+/// Like [`open`], for a caller that has just found no plain blob.
+pub(crate) fn open_not_plain(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
+    open_after_plain(dir, hash, open_layered)
+}
+
+/// A copy in either form may replace the blob between two steps. It is always added before the other one is removed.
+fn open_after_plain(
+    dir: &Path,
+    hash: ContentHash,
+    open_layered: fn(&Path) -> Result<Blob, OpenError>,
+) -> Result<Blob, OpenError> {
+    let path = layered_path(dir, hash);
+    open_layered(&path).or_else(|first| match open_plain(dir, hash) {
+        Err(OpenError::Missing) if !matches!(first, OpenError::Missing) => open_layered(&path),
+        opened => opened,
+    })
+}
+
+fn open_plain(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
+    let (file, len) = open_file(CWD, &plain_path(dir, hash))?;
+    Ok(Blob::new(Layout::whole(hash.to_string(), len), Arc::new(file), Vec::new()))
 }
 
 /// Opens the blob at any path, without following a symlink or hanging on a FIFO.
@@ -211,6 +233,11 @@ pub fn install(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
         remove(other)?;
     }
     Ok(())
+}
+
+/// Like [`install`], for a new file with a small blob.
+pub fn install_small(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
+    fs::rename(from, plain_path(dir, hash))
 }
 
 /// Returns a placed file of the blob at `path` that has been edited or deleted.

@@ -29,6 +29,11 @@ pub struct Inspected {
 /// # Errors
 /// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
 pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
+    inspect_expecting(dir, hash, u64::MAX)
+}
+
+/// Like [`inspect`], but takes one lookup for a blob whose expected size is small.
+pub fn inspect_expecting(dir: &Path, hash: ContentHash, size_bytes: u64) -> Result<Inspected, BlobError> {
     let failed = BlobError::io("inspect a blob");
     match fs::symlink_metadata(directory::plain_path(dir, hash)) {
         Ok(found) if found.is_file() => {
@@ -36,7 +41,11 @@ pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
         }
         Ok(_) => Err(BlobError::Bad(BlobFault::NotAFile)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let blob = directory::open(dir, hash)?;
+            if size_bytes <= directory::MAX_SMALL_BYTES {
+                return Err(BlobError::Bad(BlobFault::Missing));
+            }
+
+            let blob = directory::open_not_plain(dir, hash)?;
             let inode = Inode::of(&blob.metadata().map_err(failed)?);
             let placed = blob.placed().iter().map(|placed| placed.record());
             let placed = placed.map(|file| Pack { name: format!("inode {}", file.inode), data_bytes: file.size_bytes });

@@ -90,7 +90,7 @@ pub fn parse_valid(bytes: &[u8], content: ContentHash) -> Option<Manifest> {
 
 /// Returns whether a blob has a cached manifest or, being a single chunk, needs none. Performs blocking I/O.
 pub fn is_cached(blob_dir: &Path, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
-    path(blob_dir, content).exists() || Manifest::of_one_chunk(name, content, size_bytes).is_some()
+    Manifest::of_one_chunk(name, content, size_bytes).is_some() || path(blob_dir, content).exists()
 }
 
 /// Deletes a blob's cached manifest. Performs blocking I/O.
