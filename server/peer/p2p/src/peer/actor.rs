@@ -509,7 +509,7 @@ impl Actor {
     fn store(&mut self, seq: JournalSeq, record: Record) {
         // If only the signature is new, the transfer task just confirms the blob, which the exporter may be waiting for.
         if let Some(transfer) = self.context.transfer.as_ref().filter(|_| has_content(&record.update)) {
-            transfer.news().changed(&record.update);
+            transfer.news().add_to_batch(&record.update);
         }
         if self.journal.is_some() {
             self.changes.push((seq, record));
@@ -533,13 +533,16 @@ impl Actor {
         self.observers.observe(self.endpoint, event);
     }
 
-    /// Flushes the links first, then the journal, which may have to wait for the disk.
+    /// Flushes the links and the downloads first, then the journal, which may have to wait for the disk.
     async fn flush(&mut self) {
         if let Some(seq) = self.pending_ack.take() {
             self.feed(Input::Persisted { seq });
         }
         while let Some(input) = self.links.write_all() {
             self.feed(input);
+        }
+        if let Some(transfer) = &self.context.transfer {
+            transfer.news().end_batch();
         }
         if self.journal.is_some() {
             self.flush_journal().await;

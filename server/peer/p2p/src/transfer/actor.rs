@@ -237,6 +237,7 @@ impl Actor {
                 self.dial(peer, addr);
             }
         }
+        self.commit_pending();
         self.adjust_extra_connections(now);
         self.yield_prefetched_space();
         self.follow_reservations(now);

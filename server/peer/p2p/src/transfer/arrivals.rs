@@ -59,7 +59,8 @@ pub(super) async fn follow(name: ManifestHash, mut arrival: watch::Receiver<Arri
 fn verify(blob: &LocalBlob, chunks: Range<u32>, verified: u32, skipped: &BitSet) -> Vec<Run> {
     let mut intact = BitSet::default();
     for chunk in chunks.filter(|chunk| !skipped.contains(*chunk)) {
-        if chunk < verified || blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false) {
+        if chunk < verified || blob.file().is_some_and(|file| file.verify_chunk(&blob.manifest, chunk).unwrap_or(false))
+        {
             blob.add(chunk);
             intact.insert(chunk);
         }

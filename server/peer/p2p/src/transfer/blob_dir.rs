@@ -3,7 +3,8 @@
 //! - `CONTENT`: a complete blob, named by its hash and synced before it gets this name.
 //! - `CONTENT.layers`: the same, for a blob that shares packs with earlier versions.
 //! - `manifests/CONTENT`: the blob's manifest.
-//! - `partial/MANIFEST`: a download in progress.
+//! - `partial/MANIFEST`: a download in progress, unless that is in memory.
+//! - `partial/MANIFEST.new`: a download that is being copied, or written from memory.
 //! - `partial/MANIFEST.former`: previous versions to retain. Each line has manifest hash, content hash and size.
 //! - `partial/MANIFEST.layers`: a layered blob that is being committed.
 //! - `partial/MANIFEST.layers-damaged`: a corrupt layered blob, whose intact chunks the download reuses.
@@ -22,15 +23,13 @@ use grapevine_base::paths::free_name;
 use grapevine_blob::damage::Inode;
 use grapevine_blob::directory::{self, PARTIAL_DIR, remove};
 use grapevine_blob::error::BlobError;
-use grapevine_blob::listing::{Inspected, hashes_in, inspect};
+use grapevine_blob::listing::{Inspected, hashes_in, inspect_expecting};
 use grapevine_blob::manifests;
-use grapevine_blob::{Blob, placed, sharing};
+use grapevine_blob::{Blob, sharing};
 use grapevine_deploy::deploy::destination::Destination;
-use grapevine_tree::bulk_sync;
 use parking_lot::Mutex;
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
-use shared::content::scanner::Scanned;
 use shared::content::sharing::{Match, Matches};
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::content::Run;
@@ -42,11 +41,12 @@ use crate::transfer::placer::{Placement, Placer};
 use crate::transfer::shared_blobs::SharedBlobs;
 use crate::transfer::{kept_releases, placed_dir};
 
+mod commit;
+
 /// Extension of the file that lists the previous versions retained for a download.
 const PREVIOUS_EXTENSION: &str = "former";
 const LAYERED_EXTENSION: &str = "layers";
-/// Batch size from which one `syncfs` is assumed to be cheaper than syncing each file.
-const SYNCFS_THRESHOLD: usize = 8;
+const NEW_EXTENSION: &str = "new";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CompleteBlob {
@@ -83,7 +83,8 @@ impl BlobDir {
 
     /// Returns the inode of a complete blob if its file exists and has the expected size.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<Inode> {
-        let found = inspect(&self.dir, content).ok().filter(|found| found.size_bytes == size_bytes);
+        let found =
+            inspect_expecting(&self.dir, content, size_bytes).ok().filter(|found| found.size_bytes == size_bytes);
         let inode = found.as_ref().map(|found| found.inode);
         match found.filter(|found| !found.packs.is_empty()) {
             Some(found) => self.layered.lock().insert(content, found),
@@ -92,10 +93,20 @@ impl BlobDir {
         inode
     }
 
-    /// Whether any peer in this process stores the blob on the same file system, or is downloading it.
+    /// Whether another peer in this process stores the blob on the same file system, or any is downloading it to a file.
     pub(super) fn is_local(&self, name: ManifestHash, content: ContentHash, size_bytes: u64) -> bool {
         self.shared_blobs.downloading(name).is_some()
             || self.shared_blobs.find(&self.dir, content, size_bytes).is_some()
+    }
+
+    /// Whether a blob is small, and has no file to share or to repair. At most 576 are in memory at once: the active
+    /// downloads, the batch that is being committed, and the next one.
+    pub(super) fn suits_memory(&self, manifest: &Manifest) -> bool {
+        let (name, size_bytes) = (manifest.name(), manifest.size_bytes());
+        manifest.chunks() <= 1
+            && size_bytes <= directory::MAX_SMALL_BYTES
+            && !self.is_local(name, manifest.content(), size_bytes)
+            && !self.partial_path(name).exists()
     }
 
     /// Opens a complete blob. Returns `None` if it or its manifest is missing or unreadable.
@@ -169,15 +180,7 @@ impl BlobDir {
                 blob_file.reset_verification();
                 have = chunks;
             }
-            Some((file, chunks)) => {
-                let file = Blob::plain(file)?;
-                for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
-                    if let Some(location) = manifest.chunk(chunk) {
-                        blob_file.copy(chunk, &location, &file, location.offset)?;
-                        have.insert(chunk);
-                    }
-                }
-            }
+            Some((file, chunks)) => have = copy_chunks(&manifest, &chunks, &Blob::plain(file)?, &blob_file)?,
             None => {}
         }
         if let Some(damaged) = &damaged {
@@ -206,12 +209,13 @@ impl BlobDir {
             kept_releases::refill(&manifest, destination, &blob_file, &mut have)?;
         }
         let linked = link_at(&blob_file, &path);
-        let earlier: Vec<_> = previous.iter().map(|it| it.file.blob()).chain(damaged).collect();
+        let earlier: Vec<_> = previous.iter().filter_map(|it| it.on_disk()).chain(damaged).collect();
         let placement = if blob_file.is_complete() { None } else { placement };
-        let placer = placement.and_then(|it| Placer::new(self.dir(), it, &blob_file.blob(), &earlier));
+        let on_disk = blob_file.blob();
+        let placer = placement.and_then(|it| Placer::new(self.dir(), it, &on_disk, &earlier));
         let blob = LocalBlob::partial(manifest, blob_file, have, old).placing(placer);
         // Linking fails across mounts or if the file was deleted. Fall back to a private copy.
-        if linked.is_ok() { Ok(blob) } else { self.salvage(&blob, &[]) }
+        if linked.is_ok() { Ok(blob) } else { self.salvage(&blob, &on_disk, &[]) }
     }
 
     /// Builds a download, whose sparse `file` has `chunks`, on a previous version or a `damaged` copy.
@@ -241,70 +245,21 @@ impl BlobDir {
         Ok(with_inherited(blob, chunks, manifest).repairing(is_repair))
     }
 
-    /// Copies a partial blob to a new, unshared file, omitting the chunks in `corrupt`.
-    pub(super) fn salvage(&self, damaged: &LocalBlob, corrupt: &[Run]) -> io::Result<LocalBlob> {
+    /// Copies a partial blob from `source` to a new, unshared file, omitting the chunks in `corrupt`.
+    pub(super) fn salvage(&self, damaged: &LocalBlob, source: &Blob, corrupt: &[Run]) -> io::Result<LocalBlob> {
         let (manifest, path) = (damaged.manifest.clone(), self.partial_path(damaged.manifest.name()));
-        let file = BlobFile::create(&path.with_extension("new"), manifest.size_bytes())?;
+        let file = BlobFile::create(&path.with_extension(NEW_EXTENSION), manifest.size_bytes())?;
         let blob_file = BlobFile::partial(Blob::plain(file)?, BitSet::default());
         let is_corrupt = |chunk: u32| corrupt.iter().any(|run| (run.first..run.end()).contains(&chunk));
-        let source = damaged.file.blob();
         let mut have = BitSet::default();
         for chunk in (0..manifest.chunks()).filter(|chunk| damaged.has(*chunk) && !is_corrupt(*chunk)) {
             if let Some(location) = manifest.chunk(chunk) {
-                blob_file.copy(chunk, &location, &source, location.offset)?;
+                blob_file.copy(chunk, &location, source, location.offset)?;
                 have.insert(chunk);
             }
         }
         link_at(&blob_file, &path)?;
         Ok(LocalBlob::partial(manifest, Arc::new(blob_file), have, None))
-    }
-
-    /// Syncs complete blobs and renames them to their final names. Returns a result for each.
-    pub(super) fn commit(&self, contents: &[Arc<LocalBlob>]) -> Vec<io::Result<()>> {
-        let dir = File::open(&*self.dir);
-        // Without a successful `syncfs`, each file is synced separately.
-        let all = dir.as_ref().is_ok_and(|dir| {
-            contents.len() >= SYNCFS_THRESHOLD
-                && bulk_sync::is_supported(dir)
-                && bulk_sync::sync_file_system(dir).is_ok()
-        });
-        let results = contents.iter().map(|blob| {
-            // Placed files may be on another file system.
-            let is_synced = all && !blob.file.has_placed_files();
-            if is_synced { blob.file.check_usable() } else { blob.file.sync() }.and_then(|()| self.commit_one(blob))
-        });
-        let results: Vec<_> = results.collect();
-        match dir.and_then(|dir| dir.sync_all()) {
-            Ok(()) => results,
-            Err(error) => results.iter().map(|_| Err(error.kind().into())).collect(),
-        }
-    }
-
-    fn commit_one(&self, blob: &LocalBlob) -> io::Result<()> {
-        let (manifest, path) = (&blob.manifest, self.partial_path(blob.manifest.name()));
-        let (name, bytes) = (manifest.name(), manifest.to_bytes().unwrap_or_default());
-        manifests::save(&self.dir, manifest.content(), manifest.size_bytes(), &Scanned { name, bytes })?;
-        // A file that reverts to this blob during the commit starts a new download at the same path.
-        if path.exists() && !blob.file.is_at(&path) {
-            return Err(io::Error::other("the download was restarted"));
-        }
-        let layers = path.with_extension(LAYERED_EXTENSION);
-        let is_layered = blob.file.blob().as_plain().is_none() && link_layers(&blob.file, &layers)?;
-        let link = placed_dir::link_path(&self.dir, name);
-        if is_layered && blob.file.has_placed_files() {
-            fs::rename(&link, layers.join(placed::LINK_NAME)).inspect_err(|error| blob.file.note_failure(error))?;
-            File::open(&layers)?.sync_all()?;
-        }
-        directory::install(if is_layered { &layers } else { &path }, &self.dir, manifest.content())?;
-        if is_layered {
-            remove(&layers)?;
-            self.find(manifest.content(), manifest.size_bytes());
-        }
-        remove(&path)?;
-        remove(&link)?;
-        remove(&directory::damaged_path(&self.dir, name))?;
-        remove(&path.with_extension(PREVIOUS_EXTENSION))?;
-        remove(&path.with_extension("have"))
     }
 
     /// Turns a corrupt blob back into a download that has every chunk. Its verification then finds the corrupt ones.
@@ -325,11 +280,12 @@ impl BlobDir {
     /// either they find the new checkpoint, or this finds that the file is gone.
     pub(super) fn checkpoint(&self, blob: &LocalBlob) -> io::Result<()> {
         let path = self.partial_path(blob.manifest.name());
+        let Some(file) = blob.file() else { return Ok(()) };
         let runs = blob.own_runs();
-        blob.file.sync()?;
+        file.sync()?;
 
         write_checkpoint(&path, &runs)?;
-        if blob.file.is_at(&path) { Ok(()) } else { remove(&path.with_extension("have")) }
+        if file.is_at(&path) { Ok(()) } else { remove(&path.with_extension("have")) }
     }
 
     /// Renames a blob's files and returns the paths for the caller to delete. Deletion can be slow, and the blob may be
@@ -340,7 +296,7 @@ impl BlobDir {
         let mut gone: Vec<_> = self.move_to_trash(&partial)?.into_iter().collect();
         remove(&partial.with_extension("have"))?;
         remove(&partial.with_extension(PREVIOUS_EXTENSION))?;
-        gone.extend(self.move_to_trash(&partial.with_extension("new"))?);
+        gone.extend(self.move_to_trash(&partial.with_extension(NEW_EXTENSION))?);
         gone.extend(self.move_to_trash(&directory::damaged_path(&self.dir, name))?);
         gone.extend(self.move_to_trash(&placed_dir::link_path(&self.dir, name))?);
         if let Some(content) = content {
@@ -388,7 +344,7 @@ impl BlobDir {
                 Some(_)
                     if path
                         .extension()
-                        .is_some_and(|extension| extension == "new" || extension == LAYERED_EXTENSION) =>
+                        .is_some_and(|extension| extension == NEW_EXTENSION || extension == LAYERED_EXTENSION) =>
                 {
                     remove(&path)?;
                 }
@@ -458,6 +414,18 @@ impl BlobDir {
     }
 }
 
+/// Returns those of `chunks` that the blob has.
+fn copy_chunks(manifest: &Manifest, chunks: &BitSet, source: &Blob, target: &BlobFile) -> io::Result<BitSet> {
+    let mut copied = BitSet::default();
+    for chunk in chunks.runs().flat_map(|run| run.first..run.end()) {
+        if let Some(location) = manifest.chunk(chunk) {
+            target.copy(chunk, &location, source, location.offset)?;
+            copied.insert(chunk);
+        }
+    }
+    Ok(copied)
+}
+
 /// Parses the list written by [`BlobDir::save_previous`], skipping malformed lines.
 fn parse_previous(text: &str) -> Vec<(ManifestHash, CompleteBlob)> {
     let line = |line: &str| {
@@ -493,7 +461,7 @@ fn load_checkpoint(path: &Path, manifest: &Manifest) -> Option<(File, BitSet)> {
 
 /// Makes `path` a hard link to the blob file, replacing any other file there.
 fn link_at(blob_file: &BlobFile, path: &Path) -> io::Result<()> {
-    let new = path.with_extension("new");
+    let new = path.with_extension(NEW_EXTENSION);
     if !blob_file.is_at(path) {
         remove(path)?;
         match blob_file.link(path) {
@@ -503,20 +471,6 @@ fn link_at(blob_file: &BlobFile, path: &Path) -> io::Result<()> {
         }
     }
     remove(&new)
-}
-
-/// Creates the directory of a layered blob at `path`. If a pack cannot be linked, because it was deleted or the file
-/// system has no hard links, completes the blob's own file instead and returns `false`.
-fn link_layers(file: &BlobFile, path: &Path) -> io::Result<bool> {
-    remove(path)?;
-    fs::create_dir(path)?;
-    let Err(error) = directory::link_layers(&file.blob(), path) else { return Ok(true) };
-    remove(path)?;
-    if file.is_complete() {
-        return Err(error);
-    }
-    sharing::flatten(&file.blob())?;
-    file.blob().own_file().sync_data().map(|()| false)
 }
 
 #[cfg(test)]

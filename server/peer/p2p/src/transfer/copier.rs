@@ -61,7 +61,7 @@ impl Copier {
     /// Returns `None` if `blob` has too few new bytes for a large file, or the disk has little room or is slow to free it.
     pub(super) fn new(blob: &LocalBlob, destination: Destination, keep_free_bytes: Option<u64>) -> Option<Self> {
         let mut new_chunks = BitSet::default();
-        for chunk in (0..blob.manifest.chunks()).filter(|chunk| !blob.file.has(*chunk)) {
+        for chunk in (0..blob.manifest.chunks()).filter(|chunk| !blob.has(*chunk)) {
             new_chunks.insert(chunk);
         }
         if new_chunks.runs().map(|run| blob.len_bytes(run)).sum::<u64>() < placed::MIN_BYTES / 2
@@ -119,7 +119,12 @@ impl Copier {
 
     fn begin_files(&self, blob: &LocalBlob, progress: &mut Progress) -> io::Result<Option<Awaited>> {
         while let Some(start) = progress.next_header {
-            let large = match find_large_file(&blob.file, &blob.manifest, start, progress.last_end) {
+            let large = match find_large_file(
+                blob.file().ok_or(io::ErrorKind::NotFound)?,
+                &blob.manifest,
+                start,
+                progress.last_end,
+            ) {
                 Found::Nothing(awaited) => return Ok(awaited),
                 Found::Entry { large, next_header } => {
                     progress.next_header = next_header;
@@ -156,7 +161,7 @@ impl Copier {
             let Some(chunk) = self.due.lock().pop_first() else { break };
             let offset = blob.manifest.chunk(chunk).ok_or(io::ErrorKind::UnexpectedEof)?.offset;
             let touched = unwritten.range(offset + 1..).map(|(_, it)| it).take_while(|it| it.chunks.contains(&chunk));
-            let arrived: Vec<_> = touched.filter(|it| it.chunks.clone().all(|it| blob.file.has(it))).cloned().collect();
+            let arrived: Vec<_> = touched.filter(|it| it.chunks.clone().all(|it| blob.has(it))).cloned().collect();
 
             for Unwritten { file, part, .. } in arrived {
                 let read = |buffer: &mut [u8]| read_verified(blob, part.range.clone(), buffer, &mut last_chunk);
@@ -204,7 +209,7 @@ fn read_verified(
 }
 
 fn read_chunk(blob: &LocalBlob, location: &ChunkLocation, buffer: &mut [u8]) -> io::Result<()> {
-    blob.file.read_into(buffer, location.offset)?;
+    blob.file().ok_or(io::ErrorKind::NotFound)?.read_into(buffer, location.offset)?;
     if blake3::hash(buffer) != location.hash.0 {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "a chunk does not match its hash"));
     }

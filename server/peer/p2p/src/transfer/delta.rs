@@ -24,14 +24,13 @@ pub(super) fn share_packs(
     previous: &[Arc<LocalBlob>],
     borrows: bool,
 ) -> io::Result<Blob> {
-    let base = match base(manifest, previous) {
-        Some(base) if chunks.count() < manifest.chunks() => base,
-        Some(_) | None => return Blob::plain(file),
+    let Some((base_manifest, base)) = base(manifest, previous).filter(|_| chunks.count() < manifest.chunks()) else {
+        return Blob::plain(file);
     };
-    let matches = Matches::between(manifest, &base.manifest);
-    let mut blob = sharing::layer(file, &base.file.blob(), &matches)?;
+    let matches = Matches::between(manifest, base_manifest);
+    let mut blob = sharing::layer(file, &base, &matches)?;
     if borrows {
-        sharing::borrow(&mut blob, &base.file.blob(), &matches);
+        sharing::borrow(&mut blob, &base, &matches);
     }
     Ok(blob)
 }
@@ -46,15 +45,15 @@ pub(super) fn with_inherited(blob: Blob, mut chunks: BitSet, manifest: &Manifest
     BlobFile::partial(blob, chunks)
 }
 
-fn base<'a>(manifest: &Manifest, previous: &'a [Arc<LocalBlob>]) -> Option<&'a Arc<LocalBlob>> {
-    previous.iter().rfind(|base| base.file.is_complete() && manifest.size_bytes() >= MIN_SHARED_BYTES)
+fn base<'a>(manifest: &Manifest, previous: &'a [Arc<LocalBlob>]) -> Option<(&'a Manifest, Blob)> {
+    let base = previous.iter().rfind(|base| base.is_stored() && manifest.size_bytes() >= MIN_SHARED_BYTES)?;
+    Some((&base.manifest, base.on_disk()?))
 }
 
 /// Returns the bytes that [`share_packs`] will leave in the files of a previous version.
 pub(super) fn inherited_bytes(manifest: &Manifest, previous: &[Arc<LocalBlob>], borrows: bool) -> u64 {
-    let Some(base) = base(manifest, previous) else { return 0 };
-    let matches = Matches::between(manifest, &base.manifest);
-    let base = base.file.blob();
+    let Some((base_manifest, base)) = base(manifest, previous) else { return 0 };
+    let matches = Matches::between(manifest, base_manifest);
     let layout = plan(manifest.size_bytes(), &matches, base.layout(), Packing::Sparse);
     let borrowed_bytes = if borrows { sharing::placed_matches(&base, &matches).map(|it| it.len).sum() } else { 0 };
     borrowed_bytes + layout.extents().iter().filter(|extent| extent.pack != 0).map(|extent| extent.len).sum::<u64>()
@@ -82,7 +81,7 @@ pub(super) fn reuse_chunks(
     have: &mut BitSet,
 ) -> io::Result<Option<OldVersion>> {
     let indexed: Vec<_> = previous.iter().rev().map(|blob| (blob, ChunkIndex::new(&blob.manifest))).collect();
-    let old = previous.iter().rfind(|old| old.file.is_complete());
+    let old = previous.iter().rfind(|old| old.is_stored());
     let mut anchors = Matches::default();
     for chunk in 0..manifest.chunks() {
         let Some(location) = manifest.chunk(chunk) else { continue };
@@ -93,7 +92,8 @@ pub(super) fn reuse_chunks(
             Some((*blob, blob.manifest.chunk(first).filter(|_| blob.has(first))?.offset, is_unique))
         });
         let Some((blob, from, is_unique)) = existing else { continue };
-        match file.copy(chunk, &location, &blob.file.blob(), from) {
+        let Some(source) = blob.on_disk() else { continue };
+        match file.copy(chunk, &location, &source, from) {
             // A release may have truncated a placed file.
             Err(error) if is_data_loss(&error) => continue,
             copied => copied?,

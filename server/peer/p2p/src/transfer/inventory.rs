@@ -130,7 +130,7 @@ impl BlobInventory {
                 inner.served.extend(content);
             }
             // Placed files are opened by name, so they are gone once a plain copy has replaced their blob.
-            let is_stale = |blob: &LocalBlob| blob.file.has_placed_files() && blob.file.check_usable().is_err();
+            let is_stale = |blob: &LocalBlob| blob.has_placed_files() && blob.is_unusable();
             inner.open.retain(|blob| blob.manifest.name() != name || !is_stale(blob));
             let open = inner.open.iter().find(|blob| blob.manifest.name() == name);
             if let Some(blob) = inner.partial.get(&name).or(open) {

@@ -53,7 +53,19 @@ pub(super) struct PendingChanges {
 impl Mailbox {
     /// Posts a new version of a file.
     pub(crate) fn changed(&self, update: &Arc<FileUpdate>) {
-        self.put(|pending| drop(pending.files.insert(update.file.clone(), Arc::clone(update))));
+        self.add_to_batch(update);
+        self.notify.notify_one();
+    }
+
+    /// Like [`Self::changed`], but the transfer actor may not notice before [`Self::end_batch`].
+    pub(crate) fn add_to_batch(&self, update: &Arc<FileUpdate>) {
+        self.pending.lock().files.insert(update.file.clone(), Arc::clone(update));
+    }
+
+    pub(crate) fn end_batch(&self) {
+        if !self.pending.lock().files.is_empty() {
+            self.notify.notify_one();
+        }
     }
 
     /// Posts a new download filter together with the versions that it concerns.

@@ -209,8 +209,7 @@ impl Reader {
 fn verify_and_store(blob: &LocalBlob, number: u32, location: &ChunkLocation, bytes: &[u8]) -> io::Result<bool> {
     let is_valid = location.hash == ChunkHash(*blake3::hash(bytes).as_bytes());
     if is_valid {
-        blob.file.write(number, location, bytes)?;
-        blob.add(number);
+        blob.write(number, location, bytes)?;
     }
     Ok(is_valid)
 }

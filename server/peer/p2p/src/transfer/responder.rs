@@ -140,10 +140,12 @@ impl Responder {
         let sign = || self.credentials.receipt(content, blob.manifest.size_bytes()).ok_or(Refusal::NotAllowed);
         // A peer that cannot sign reads nothing.
         sign()?;
-        match shared.verifier.verify(blob.file.blob(), content).await {
+        // A blob in memory has just been verified.
+        let Some(file) = blob.file() else { return sign() };
+        match shared.verifier.verify(file.blob(), content).await {
             Ok(true) => sign(),
             Ok(false) => {
-                if let Some(inode) = blob.file.inode() {
+                if let Some(inode) = file.inode() {
                     shared.damage.report(content, inode);
                 }
                 Err(Refusal::Damaged)

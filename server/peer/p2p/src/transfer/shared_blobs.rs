@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use grapevine_base::free_space::device;
 use grapevine_blob::{Blob, directory};
 use parking_lot::Mutex;
 use shared::ids::{ContentHash, ManifestHash};
@@ -73,14 +74,16 @@ impl SharedBlobs {
         self.inner.lock().dirs.clone()
     }
 
-    /// Finds a complete blob with this hash and size on the file system of `target`. Placed files have only one owner,
-    /// so such a blob is not shared. Blocking.
+    /// Finds a complete blob with this hash and size in another directory on the file system of `target`. Placed files have
+    /// only one owner, so such a blob is not shared. Blocking.
     pub(super) fn find(&self, target: &Path, content: ContentHash, size_bytes: u64) -> Option<Blob> {
-        let device = target.metadata().ok()?.dev();
-        let dirs = self.dirs();
-        let mut blobs =
-            dirs.iter().filter_map(|dir| directory::open(dir, content).ok()).filter(|it| it.placed().is_empty());
-        blobs.find(|blob| blob.size_bytes() == size_bytes && blob.metadata().is_ok_and(|found| found.dev() == device))
+        let others = self.dirs().into_iter().filter(|dir| dir != target);
+        let mut blobs = others.filter_map(|dir| directory::open(&dir, content).ok());
+        blobs.find(|blob| {
+            blob.placed().is_empty()
+                && blob.size_bytes() == size_bytes
+                && blob.metadata().is_ok_and(|found| Some(found.dev()) == device(target))
+        })
     }
 
     /// Returns the blob's file if a peer in this process is downloading it.

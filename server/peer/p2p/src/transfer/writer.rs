@@ -44,7 +44,7 @@ struct Source<'a> {
 impl Source<'_> {
     fn read(&self, offset: u64, len_bytes: u32) -> io::Result<Cow<'_, [u8]>> {
         let Some((start, bytes)) = &self.verified else {
-            return self.blob.file.read(offset, len_bytes).map(Cow::Owned);
+            return self.blob.read(offset, len_bytes).map(Cow::Owned);
         };
         let at = usize::try_from(offset - start).unwrap_or(usize::MAX);
         Ok(bytes.get(at..at + len_bytes as usize).ok_or(io::ErrorKind::UnexpectedEof)?.into())
@@ -142,7 +142,7 @@ impl Writer {
         chunks: Run,
         near: &[Near],
     ) -> Result<(), LinkError> {
-        if !blob.is_placing() && !blob.file.has_placed_files() {
+        if !blob.is_placing() && !blob.has_placed_files() {
             return self.send_run(request, &Source { blob, verified: None }, chunks, near).await;
         }
         let mut first = chunks.first;
@@ -195,11 +195,10 @@ impl Writer {
                 continue;
             }
             self.flush().await?;
-            if source.verified.is_some() {
+            let Some(file) = blob.on_disk().filter(|_| source.verified.is_none()) else {
                 self.send_unbuffered(&source.read(offset, len_bytes)?).await?;
                 continue;
-            }
-            let file = blob.file.blob();
+            };
             for slice in file.slices(offset..offset + u64::from(len_bytes)) {
                 let (pack, range) = slice?;
                 self.send_file_range(&pack, range).await?;

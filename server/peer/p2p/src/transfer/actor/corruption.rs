@@ -28,8 +28,9 @@ impl Actor {
         self.jobs.spawn(move |blob_dir| {
             // An unreadable chunk counts as corrupt.
             if let Some(blob) = inventory.find(name).filter(|blob| blob.has(chunk))
-                && !blob.file.verify_chunk(&blob.manifest, chunk).unwrap_or(false)
-                && let Some(inode) = blob.file.inode()
+                && let Some(file) = blob.file()
+                && !file.verify_chunk(&blob.manifest, chunk).unwrap_or(false)
+                && let Some(inode) = file.inode()
             {
                 // A good copy may have replaced the open file.
                 inventory.close(name);

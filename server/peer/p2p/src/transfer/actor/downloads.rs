@@ -18,11 +18,12 @@ use tracing::{debug, info, warn};
 use crate::transfer::actor::jobs::{JobResult, Verdict};
 use crate::transfer::actor::{Actor, MAINTENANCE_INTERVAL};
 use crate::transfer::blob_dir::{BlobDir, CompleteBlob, PreviousVersions};
+use crate::transfer::blob_file::BlobFile;
 use crate::transfer::blob_record::{Activity, Missing, Purpose, Stall};
 use crate::transfer::blob_table::Change;
 use crate::transfer::events::{Cause, ContentEvent, Stalled};
 use crate::transfer::file_io::is_data_loss;
-use crate::transfer::local_blob::LocalBlob;
+use crate::transfer::local_blob::{Data, LocalBlob};
 use crate::transfer::placer::Finish;
 
 /// Maximum complete blobs waiting to be committed. Bounds open files while still allowing batched syncs.
@@ -259,19 +260,24 @@ impl Actor {
         if !self.confirm_inheritance(&manifest, &previous) {
             return;
         }
+        let destination = self.destination(name);
+        // The releases of a deployment may have the data.
+        if destination.is_none() && self.inventory.blob_dir.suits_memory(&manifest) {
+            return self.jobs.inline_results.push(JobResult::Prepared(name, Ok(LocalBlob::in_memory(manifest).into())));
+        }
+
         let inventory = Arc::clone(&self.inventory);
         // Downloading what the process already has would use its links to other machines.
         let mut sources = self.contacts.neighbours().chain(self.links.values().map(|link| link.peer));
         let adopts_local_copy = !sources.all(|peer| inventory.blob_dir.shared_blobs.uplink.is_local(peer));
         drop(sources);
-        let destination = self.destination(name);
         let placement = self.placement(name);
         // Previous versions and releases may be large.
         let bytes = if previous.is_empty() && destination.is_none() { manifest.size_bytes() } else { u64::MAX };
         self.jobs.run(bytes, move |blob_dir| {
             let previous: Vec<_> = previous.into_iter().filter_map(|previous| inventory.find(previous)).collect();
             let prepared = blob_dir.prepare(manifest, &previous, adopts_local_copy, destination.as_ref(), placement);
-            JobResult::Prepared(name, prepared)
+            JobResult::Prepared(name, prepared.map(Arc::new))
         });
     }
 
@@ -291,9 +297,19 @@ impl Actor {
         }
         let Some(blob) = self.inventory.partial(name) else { return };
         let destination = self.destination(name);
-        self.jobs.run(blob.manifest.size_bytes(), move |blob_dir| {
-            JobResult::Verified(name, verify_blob(blob_dir, &blob, destination.as_ref()))
-        });
+        match &blob.data {
+            Data::File(file) => {
+                let file = Arc::clone(file);
+                self.jobs.run(blob.manifest.size_bytes(), move |blob_dir| {
+                    JobResult::Verified(name, verify_file(blob_dir, &blob, &file, destination.as_ref()))
+                });
+            }
+            Data::Memory(chunk) => {
+                let is_valid = blake3::hash(chunk.get().map_or(&[], Vec::as_slice)) == blob.manifest.content().0;
+                let verdict = if is_valid { Verdict::Valid } else { Verdict::HashMismatch };
+                self.jobs.inline_results.push(JobResult::Verified(name, Ok(verdict)));
+            }
+        }
     }
 
     /// Announces a complete, verified blob and queues it to be committed.
@@ -305,7 +321,6 @@ impl Actor {
         self.announce_complete(name);
         self.report_purposes(name, |update| ContentEvent::Held { update, took, fetched_bytes });
         self.commits.queue.push(name);
-        self.commit_pending();
     }
 
     fn announce_complete(&mut self, name: ManifestHash) {
@@ -314,7 +329,8 @@ impl Actor {
         }
     }
 
-    fn commit_pending(&mut self) {
+    /// Runs once per turn of the event loop, so that the downloads which that has completed are one batch.
+    pub(super) fn commit_pending(&mut self) {
         if self.commits.is_running || self.commits.queue.is_empty() {
             return;
         }
@@ -355,13 +371,14 @@ impl Actor {
         }
     }
 
-    fn on_prepared(&mut self, name: ManifestHash, blob: LocalBlob) {
+    fn on_prepared(&mut self, name: ManifestHash, blob: Arc<LocalBlob>) {
         if self.fetcher.manifest(name).is_none() {
             return self.delete_files(name, None);
         }
         // When resuming, keep the chunks already received.
-        let known = self.inventory.partial(name).filter(|known| Arc::ptr_eq(&known.file, &blob.file));
-        let blob = known.unwrap_or_else(|| Arc::new(blob));
+        let known =
+            self.inventory.partial(name).filter(|known| known.file().map(Arc::as_ptr) == blob.file().map(Arc::as_ptr));
+        let blob = known.unwrap_or(blob);
         let runs = blob.runs();
         let servable = blob.servable_runs().unwrap_or_default();
         let needs_headers = blob.is_placing() || self.start_copier(&blob);
@@ -400,6 +417,8 @@ impl Actor {
 
     fn on_committed(&mut self, contents: Vec<(Arc<LocalBlob>, io::Result<()>)>) {
         self.commits.is_running = false;
+        let mut stored = Vec::new();
+        let mut names = Vec::new();
         for (blob, result) in contents {
             let (name, content) = (blob.manifest.name(), blob.manifest.content());
             match result {
@@ -412,8 +431,8 @@ impl Actor {
                     self.inventory
                         .insert_complete(name, CompleteBlob { content, size_bytes: blob.manifest.size_bytes() });
                     self.blobs.update(name, |activity| activity.missing = None);
-                    self.report_stored(self.blobs.purposes(name), ContentEvent::Stored);
-                    self.release_previous(name, Vec::new());
+                    stored.extend_from_slice(self.blobs.purposes(name));
+                    names.push(name);
                 }
                 // No file refers to the blob any more.
                 Ok(()) => {
@@ -423,7 +442,13 @@ impl Actor {
                 Err(error) => self.disk_failed(name, &error),
             }
         }
-        self.commit_pending();
+
+        // One event, so that the export gets the whole batch too.
+        self.report_stored(&stored, ContentEvent::Stored);
+        for name in names {
+            self.release_previous(name, Vec::new());
+        }
+
         for name in std::mem::take(&mut self.commits.held_back) {
             self.feed(Input::Checked { manifest: name, is_right: true });
         }
@@ -455,7 +480,7 @@ impl Actor {
         }
         let reason = format!("failed to write to disk in {}: {error}", self.inventory.blob_dir.dir().display());
         self.feed(Input::Forget { manifest: name });
-        if self.inventory.partial(name).is_some_and(|blob| blob.file.check_usable().is_err()) {
+        if self.inventory.partial(name).is_some_and(|blob| blob.is_unusable()) {
             self.inventory.remove(name);
             self.delete_files(name, None);
         }
@@ -473,14 +498,19 @@ impl Actor {
     }
 }
 
-fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob, destination: Option<&Destination>) -> io::Result<Verdict> {
+fn verify_file(
+    blob_dir: &BlobDir,
+    blob: &LocalBlob,
+    file: &BlobFile,
+    destination: Option<&Destination>,
+) -> io::Result<Verdict> {
     if let Finish::NeedsRoom(bytes) = blob.place_all()? {
         return Ok(Verdict::NeedsRoom(bytes));
     }
     let verified = if blob.manifest.size_bytes() <= MAX_REHASHED_BYTES {
-        blob.file.verify(blob.manifest.content())
+        file.verify(blob.manifest.content())
     } else {
-        blob.file.verify_unchecked(&blob.manifest)
+        file.verify_unchecked(&blob.manifest)
     };
     let is_readable = match verified {
         Ok(true) => return Ok(Verdict::Valid),
@@ -488,15 +518,15 @@ fn verify_blob(blob_dir: &BlobDir, blob: &LocalBlob, destination: Option<&Destin
         Err(error) if is_data_loss(&error) => false,
         Err(error) => return Err(error),
     };
-    let corrupt = blob.file.corrupt_chunks(&blob.manifest)?;
+    let corrupt = file.corrupt_chunks(&blob.manifest)?;
     if corrupt.is_empty() {
         // A peer that shares the file may have repaired it in the meantime.
-        return Ok(if blob.file.verify(blob.manifest.content())? { Verdict::Valid } else { Verdict::HashMismatch });
+        return Ok(if file.verify(blob.manifest.content())? { Verdict::Valid } else { Verdict::HashMismatch });
     }
     info!(manifest = %blob.manifest.name(), chunks = corrupt.len(), "found corrupt chunks in a downloaded blob");
     // Repairing in place needs no free space, but bad sectors call for a new file.
     let in_place = if is_readable { blob.without(&corrupt) } else { None };
-    let intact = in_place.map_or_else(|| blob_dir.salvage(blob, &corrupt), Ok)?;
+    let intact = in_place.map_or_else(|| blob_dir.salvage(blob, &file.blob(), &corrupt), Ok)?;
     let missing = destination.map_or(Ok(corrupt), |destination| intact.refill(destination))?;
     Ok(Verdict::Damaged(Arc::new(intact), missing))
 }

@@ -33,7 +33,7 @@ pub(super) struct Jobs {
 #[derive(Debug)]
 pub(super) enum JobResult {
     /// A download's file was opened and filled with locally available chunks.
-    Prepared(ManifestHash, io::Result<LocalBlob>),
+    Prepared(ManifestHash, io::Result<Arc<LocalBlob>>),
     /// A download has placed or copied the large files whose headers had arrived.
     Placed(ManifestHash, io::Result<Option<Awaited>>),
     /// A fully downloaded blob was checked against its content hash.

@@ -84,7 +84,8 @@ impl Actor {
             // A prefetch is never resumed, but syncing it now shortens its commit.
             let is_prefetch = self.blobs.prefetch(name).is_some();
             self.jobs.spawn(move |blob_dir| {
-                JobResult::Checkpointed(name, if is_prefetch { blob.file.sync() } else { blob_dir.checkpoint(&blob) })
+                let sync = || blob.file().map_or(Ok(()), |file| file.sync());
+                JobResult::Checkpointed(name, if is_prefetch { sync() } else { blob_dir.checkpoint(&blob) })
             });
         }
     }

@@ -141,7 +141,7 @@ impl Actor {
             return self.delete_files(name, None);
         }
         let Some(Awaited { chunk, is_urgent }) = awaited else { return };
-        if self.inventory.partial(name).is_some_and(|blob| blob.file.has(chunk)) {
+        if self.inventory.partial(name).is_some_and(|blob| blob.file().is_some_and(|file| file.has(chunk))) {
             self.place_arrived(name);
         } else if self.fetcher.rest_bytes(name).is_some() {
             self.blobs.update(name, |activity| activity.awaited_chunk = Some(chunk));

@@ -53,8 +53,8 @@ impl Actor {
         // Block counts miss compressed data and files that a commit has just renamed.
         for blob in self.inventory.all_partial() {
             let name = blob.manifest.name();
-            let shared_bytes = blob.file.blob().inherited(0..u64::MAX).map(|extent| extent.len).sum();
-            let stored_bytes = if blob.file.is_complete() {
+            let shared_bytes = blob.on_disk().map_or(0, |it| it.inherited(0..u64::MAX).map(|extent| extent.len).sum());
+            let stored_bytes = if blob.is_stored() {
                 blob.manifest.size_bytes()
             } else {
                 blob.runs().into_iter().map(|run| blob.len_bytes(run)).sum()
@@ -133,7 +133,7 @@ impl Actor {
         let (Some(blob), SpaceBudget::Disk(_)) = (self.inventory.find(name), &self.space.budget) else {
             return Some(size_bytes);
         };
-        let blob = blob.file.blob();
+        let blob = blob.on_disk()?;
         let device = blob.metadata().ok()?.dev();
         let stays = |it: &&Arc<Placed>| it.path().metadata().is_ok_and(|it| it.nlink() > 1 || it.dev() != device);
         Some(size_bytes.saturating_sub(blob.placed().iter().filter(stays).map(|it| it.record().size_bytes).sum()))
