@@ -32,8 +32,10 @@ fn open(dir: &Path, content: ContentHash) -> io::Result<Blob> {
 
 /// Opens a blob without verifying it.
 pub(crate) fn open_any(blob_dirs: &[Arc<Path>], content: &str) -> io::Result<Blob> {
-    let (dir, hash) = find(blob_dirs, content)?;
-    open(dir, hash)
+    let hash = content.parse().map_err(io::Error::other)?;
+    let mut opened = blob_dirs.iter().map(|dir| directory::open(dir, hash));
+    let found = opened.find(|opened| !matches!(opened, Err(directory::OpenError::Missing)));
+    Ok(found.ok_or_else(|| missing(hash))??)
 }
 
 /// Opens a blob whose chunks are verified when they are first read. Call [`check_reads`] afterwards.

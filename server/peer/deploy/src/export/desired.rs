@@ -39,6 +39,8 @@ struct Entry {
     /// The signer of `update`, or else of the exported version.
     publisher: Publisher,
     is_held: bool,
+    /// Whether any version has been held since the start.
+    was_held: bool,
     /// For a confidential file, whether the machine may read it.
     is_reader: Option<bool>,
     /// The first candidate path. `None` if the file claims no path.
@@ -97,6 +99,7 @@ impl Desired {
             return;
         }
         entry.is_held = blob_dir.is_some() || (is_repeat && entry.is_held);
+        entry.was_held |= entry.is_held;
         if is_repeat {
             // The reporting peer still needs the result.
             self.dirty.entry(file.clone()).or_insert(Trigger::Recheck);
@@ -164,8 +167,12 @@ impl Desired {
         self.dirty = self.files.keys().map(|file| (file.clone(), Trigger::Changed)).collect();
     }
 
+    /// Leaves out new files until their content arrives. A job that was still waiting then would run a second time.
     pub(super) fn take_dirty(&mut self) -> BTreeMap<FileId, Trigger> {
-        std::mem::take(&mut self.dirty)
+        let is_awaited = |entry: &Entry| entry.preferred.is_some() && entry.exported.is_none() && !entry.was_held;
+        let mut dirty = std::mem::take(&mut self.dirty);
+        dirty.retain(|file, _| !self.files.get(file).is_some_and(is_awaited));
+        dirty
     }
 
     fn path(&self, file: &FileId) -> Option<ExportPath> {

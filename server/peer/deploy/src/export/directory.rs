@@ -26,6 +26,8 @@ use crate::stored_blob;
 mod bulk;
 
 const LINK_MODE: RawMode = 0o444;
+/// A smaller file is read once and written once, which takes a quarter of the system calls of a copy in the kernel.
+const MIN_CLONED_BYTES: u64 = 64 << 10;
 
 #[derive(Debug)]
 pub(super) struct ExportDir {
@@ -54,16 +56,23 @@ impl ExportDir {
         (!self.root.is_current()).then(|| Self::open(&self.root.path, self.options)).transpose()
     }
 
-    pub(super) fn fingerprint(&self, path: &ExportPath) -> Option<String> {
-        self.root.dir.symlink_metadata(path.to_string()).ok().as_ref().map(fingerprint)
+    /// Returns a function that gives the fingerprint of a path. It opens an owner's directory once for a run of its files.
+    pub(super) fn fingerprints(&self) -> impl FnMut(&ExportPath) -> Option<String> {
+        let mut open: Option<(String, Option<Dir>)> = None;
+        move |path| {
+            open.take_if(|(owner, _)| *owner != path.owner);
+            let (_, dir) = open.get_or_insert_with(|| (path.owner.clone(), self.root.dir.open_dir(&path.owner).ok()));
+            dir.as_ref()?.symlink_metadata(&path.name).ok().as_ref().map(fingerprint)
+        }
     }
 
     /// Inspects a file's recorded paths and `target`. Reads content only where the fingerprint has changed.
     pub(super) fn observe(&self, recorded: &Recorded, target: Option<&ExportPath>) -> io::Result<Observed> {
         let mut observed = Observed::new();
         let verified = recorded.record.as_ref().and_then(|record| record.fingerprint.as_ref());
+        let mut fingerprint_of = self.fingerprints();
         for path in recorded.paths().chain(target) {
-            let Some(fingerprint) = self.fingerprint(path).filter(|_| !observed.contains_key(path)) else { continue };
+            let Some(fingerprint) = fingerprint_of(path).filter(|_| !observed.contains_key(path)) else { continue };
             let content = match recorded.copy() {
                 Some(copy) if copy.path == *path && verified == Some(&fingerprint) => Some(copy.content.clone()),
                 _ => hash_at(&self.root.dir, &path.to_string()).map_err(|error| self.locate(path, &error))?,
@@ -146,7 +155,7 @@ impl ExportDir {
             return Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?));
         }
         let blob = stored_blob::open_any(blobs, &copy.content)?;
-        let _space = self.reserve(copy, blob.size_bytes())?;
+        let _space = self.reserve(&copy.path.owner, blob.size_bytes())?;
         let has_model = self.root.dir.symlink_metadata(like.to_string()).is_ok_and(|found| found.is_file());
         // The content stays private until it has the old file's permissions.
         let new_mode = if is_private { 0o660 } else { 0o666 };
@@ -162,9 +171,9 @@ impl ExportDir {
         Ok(fingerprint(&dir.symlink_metadata(TEMP_NAME)?))
     }
 
-    fn reserve(&self, copy: &FileCopy, size_bytes: u64) -> io::Result<Reservation> {
+    fn reserve(&self, owner: &str, size_bytes: u64) -> io::Result<Reservation> {
         let demand = Demand { size_bytes, keep_free_bytes: self.options.keep_free_bytes, ..Demand::default() };
-        reserve(&self.root.path.join(&copy.path.owner), demand)
+        reserve(&self.root.path.join(owner), demand)
     }
 
     /// Returns the verified, read-only blob if it should be linked into `dir` rather than copied.
@@ -240,13 +249,15 @@ fn copy_verified(blob: &Blob, mut target: &File, content: &str, blobs: &[Arc<Pat
     let len = blob.size_bytes();
     let mut hasher = blake3::Hasher::new();
     let copied = match blob.as_plain() {
-        Some(file) if len < direct::MIN_BYTES => {
+        Some(file) if (MIN_CLONED_BYTES..direct::MIN_BYTES).contains(&len) => {
             sparse::copy(file, 0..len, target)?;
             target.rewind()?;
             hash_of(target)?
         }
-        Some(file) => direct::copy(file, len, target, Some(&mut hasher)).map(|()| hasher.finalize().to_string())?,
-        None => {
+        Some(file) if len >= direct::MIN_BYTES => {
+            direct::copy(file, len, target, Some(&mut hasher)).map(|()| hasher.finalize().to_string())?
+        }
+        Some(_) | None => {
             let read = |buffer: &mut [u8], at| blob.read_exact_at(buffer, at).map(|()| _ = hasher.update(buffer));
             match direct::write(len, target, read) {
                 // A release has truncated a placed file, which the verification below finds.

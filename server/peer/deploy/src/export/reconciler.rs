@@ -90,8 +90,9 @@ impl Reconciler {
         });
         let (expected, exporter): (Vec<_>, _) = (expected.collect(), Arc::clone(&self.exporter));
         blocking(move || {
+            let mut fingerprint_of = dir.as_ref().ok().map(|dir| dir.fingerprints());
             for (known, path, file) in expected {
-                let differs = known.is_none() || dir.as_ref().ok().and_then(|dir| dir.fingerprint(&path)) != known;
+                let differs = known.is_none() || fingerprint_of.as_mut().and_then(|of| of(&path)) != known;
                 if differs
                     && matches!(exporter.desired.lock().goal(&file), Some(Goal { target: Target::Present(_), .. }))
                 {

@@ -22,31 +22,41 @@ impl ExportDir {
         self.root.dir.open(".").is_ok_and(|root| bulk_sync::is_supported(&root.into_std()))
     }
 
-    /// Writes `copies` durably and returns their fingerprints. After an error, any of them may exist.
-    pub(in crate::export) fn create_all(&self, copies: &[FileCopy], blobs: &[Arc<Path>]) -> io::Result<Vec<String>> {
+    /// Writes `copies` durably and returns their fingerprints. Each comes with its size. After an error, any of them may
+    /// exist.
+    pub(in crate::export) fn create_all(
+        &self,
+        copies: &[(FileCopy, u64)],
+        blobs: &[Arc<Path>],
+    ) -> io::Result<Vec<String>> {
         let mut dirs = BTreeMap::new();
         let mut staged = Vec::new();
-        for copy in copies {
-            let dir = match dirs.entry(&copy.path.owner) {
+        for run in copies.chunk_by(|(one, _), (next, _)| one.path.owner == next.path.owner) {
+            let Some(owner) = run.first().map(|(copy, _)| &copy.path.owner) else { continue };
+            let dir = match dirs.entry(owner) {
                 Entry::Occupied(known) => known.into_mut(),
-                Entry::Vacant(new) => new.insert(Arc::new(self.make_dir(&copy.path.owner)?)),
+                Entry::Vacant(new) => new.insert(Arc::new(self.make_dir(owner)?)),
             };
-            let linked = self.linkable_blob(dir, &copy.content, blobs)?;
-            let file = linked.map_or_else(|| self.unnamed_copy(dir, copy, blobs), Ok)?;
-            staged.push((Arc::clone(dir), file, &copy.path.name));
+
+            let _space = self.reserve(owner, run.iter().map(|(_, size_bytes)| size_bytes).sum())?;
+            for (copy, _) in run {
+                let linked = self.linkable_blob(dir, &copy.content, blobs)?;
+                let file = linked.map_or_else(|| unnamed_copy(dir, copy, blobs), Ok)?;
+                staged.push((Arc::clone(dir), file, &copy.path.name));
+            }
         }
+
         sync_all(dirs.values())?;
         let fingerprints =
             staged.iter().map(|(dir, file, name)| publish(dir, file, name)).collect::<io::Result<_>>()?;
         sync_all(dirs.values()).map(|()| fingerprints)
     }
+}
 
-    fn unnamed_copy(&self, dir: &Dir, copy: &FileCopy, blobs: &[Arc<Path>]) -> io::Result<File> {
-        let blob = stored_blob::open_any(blobs, &copy.content)?;
-        let _space = self.reserve(copy, blob.size_bytes())?;
-        let file = os::create_unnamed(dir, Path::new("."), Mode::from_raw_mode(0o666))?;
-        copy_verified(&blob, &file, &copy.content, blobs).map(|()| file)
-    }
+fn unnamed_copy(dir: &Dir, copy: &FileCopy, blobs: &[Arc<Path>]) -> io::Result<File> {
+    let blob = stored_blob::open_any(blobs, &copy.content)?;
+    let file = os::create_unnamed(dir, Path::new("."), Mode::from_raw_mode(0o666))?;
+    copy_verified(&blob, &file, &copy.content, blobs).map(|()| file)
 }
 
 /// Names `file` through a rename, as a single export does, so that watchers see the same events.

@@ -32,21 +32,26 @@ impl Reconciler {
         let mut files = self.db.read(move |db| unrecorded(db, candidates)).await?;
         let observed = Arc::clone(&dir);
         let keep_vacant = move || {
-            files.retain(|(_, copy)| observed.fingerprint(&copy.path).is_none());
+            let mut fingerprint_of = observed.fingerprints();
+            files.retain(|(_, copy)| fingerprint_of(&copy.path).is_none());
             Some(files).filter(|files| files.len() >= MIN_FILES && observed.supports_bulk())
         };
         let Some(files) = blocking(keep_vacant).await? else { return Ok(Vec::new()) };
         let begin = move |db: &Connection| {
             files.iter().try_for_each(|(goal, copy)| state::add_attempt(db, &goal.update.file, copy)).map(|()| files)
         };
-        let (goals, copies): (Vec<_>, Vec<_>) = self.db.write(begin).await?.into_iter().unzip();
+        let with_size = |(goal, copy): NewFile| {
+            let size_bytes = goal.update.size_bytes;
+            (goal, (copy, size_bytes))
+        };
+        let (goals, copies): (Vec<_>, Vec<_>) = self.db.write(begin).await?.into_iter().map(with_size).unzip();
         let blob_dirs = self.exporter.desired.lock().blob_dirs();
         let create = move || dir.create_all(&copies, &blob_dirs).map(|fingerprints| (copies, fingerprints));
         let (copies, fingerprints) = blocking(create).await?.map_err(ExportError::Write)?;
         info!("[Export] exported {} files in one batch", copies.len());
         let is_done = !self.has_hook;
         let commit = move |db: &Connection| {
-            for ((goal, copy), fingerprint) in goals.iter().zip(copies).zip(fingerprints) {
+            for ((goal, (copy, _)), fingerprint) in goals.iter().zip(copies).zip(fingerprints) {
                 let (version, publisher) = (goal.update.version, goal.publisher.clone());
                 let record =
                     ExportRecord { version, publisher, is_done, copy: Some(copy), fingerprint: Some(fingerprint) };

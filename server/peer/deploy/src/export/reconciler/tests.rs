@@ -335,6 +335,15 @@ async fn state_of_release_0_1_0_causes_no_rewrite_or_hook() {
 }
 
 #[tokio::test]
+async fn only_a_new_file_needs_no_job_before_its_content_arrives() {
+    let machine = Machine::new().await;
+    for (version, is_held, jobs) in [(1, false, 0), (1, true, 1), (2, false, 1)] {
+        machine.receive(&update("f", version, "a", Some("one")), is_held);
+        assert_eq!(machine.reconciler.exporter.desired.lock().take_dirty().len(), jobs, "v{version}, held: {is_held}");
+    }
+}
+
+#[tokio::test]
 async fn corrupt_state_triggers_full_export() {
     let mut machine = Machine::new().await;
     machine.put("f", 1, "a", "one").await;
