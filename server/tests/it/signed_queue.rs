@@ -148,6 +148,7 @@ mod slow {
         admin::require_signatures(fleet.server.dir()).unwrap();
         cluster.refresh(fleet.server.dir()).unwrap();
         link.submit(1, FileEvent::read(&body).unwrap().to_update().unwrap().into(), None, None).await.unwrap();
+        link.flush().await.unwrap();
         entry.process().wait_for_log("the update is unsigned");
     }
 }

@@ -74,6 +74,8 @@ pub struct Link {
     credentials: Credentials,
     connection: Connection,
     codec: Codec,
+    /// Frames that the next [`Self::flush`] sends.
+    unsent: Vec<u8>,
     /// Decoded messages not yet returned to the caller.
     pending: VecDeque<PeerMessage>,
     /// Decoding error to return after the pending messages.
@@ -100,6 +102,7 @@ impl Link {
             credentials: credentials.clone(),
             connection,
             codec: Codec::Unknown { original: true },
+            unsent: Vec::new(),
             pending: VecDeque::new(),
             failure: None,
         };
@@ -147,7 +150,7 @@ impl Link {
         self.knows_origin(update)
     }
 
-    /// Submits an update, with its signature if the peer supports signatures.
+    /// Submits an update at the next [`Self::flush`], with its signature if the peer supports signatures.
     ///
     /// # Errors
     /// Fails like [`Self::send`], or if the cluster requires signatures and the peer does not support them.
@@ -166,7 +169,8 @@ impl Link {
             }
             None => PeerMessage::Submit { request, update, content_at },
         };
-        self.send(&message).await
+        self.unsent.extend(frame::encode(&message)?);
+        Ok(())
     }
 
     /// Sends the revocation list if it has changed. It carries the policy without which a peer drops signatures.
@@ -192,8 +196,18 @@ impl Link {
     /// # Errors
     /// Fails if encoding or writing fails. The link stays usable only after [`LinkError::Frame`].
     pub async fn send(&mut self, message: &PeerMessage) -> Result<(), LinkError> {
-        let frame = frame::encode(message)?;
-        let written = timeout(WRITE_TIMEOUT, self.connection.write_all(&frame)).await;
+        self.unsent.extend(frame::encode(message)?);
+        self.flush().await
+    }
+
+    /// # Errors
+    /// Fails if writing fails.
+    pub async fn flush(&mut self) -> Result<(), LinkError> {
+        let frames = std::mem::take(&mut self.unsent);
+        if frames.is_empty() {
+            return Ok(());
+        }
+        let written = timeout(WRITE_TIMEOUT, self.connection.write_all(&frames)).await;
         written.map_err(|_elapsed| LinkError::Silent("accept a frame"))?.map_err(LinkError::Broken)
     }
 

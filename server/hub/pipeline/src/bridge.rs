@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use grapevine_base::deadline::at;
 use grapevine_base::error_chain::explain;
 use grapevine_base::events::Hub;
@@ -152,13 +153,27 @@ impl<B: Broker> Bridge<B> {
     async fn supervise(mut self) {
         loop {
             self.submit_due().await;
-            let has_capacity = self.links.is_open() && self.pending.len() < MAX_PENDING_WINDOWS * usize::from(PREFETCH);
+            let has_capacity = self.has_capacity();
             let wake_at = self.wake_at();
             tokio::select! {
-                event = self.source.next(), if has_capacity => self.on_source(event).await,
+                event = self.source.next(), if has_capacity => self.on_source_batch(event).await,
                 event = self.links.next() => self.on_links(event).await,
                 () = at(wake_at) => self.on_timer().await,
             }
+        }
+    }
+
+    fn has_capacity(&self) -> bool {
+        self.links.is_open() && self.pending.len() < MAX_PENDING_WINDOWS * usize::from(PREFETCH)
+    }
+
+    /// Also takes the deliveries that are already waiting, so that the entry peer gets them in one write.
+    async fn on_source_batch(&mut self, first: SubscriptionEvent) {
+        self.on_source(first).await;
+        for _ in 1..PREFETCH {
+            let next = if self.has_capacity() { self.source.next().now_or_never() } else { None };
+            let Some(event) = next else { return };
+            self.on_source(event).await;
         }
     }
 
@@ -213,6 +228,14 @@ impl<B: Broker> Bridge<B> {
             .collect();
         for (request, link) in due {
             self.submit(request, link).await;
+        }
+
+        for id in links {
+            if let Some(link) = self.links.get(id)
+                && let Err(error) = link.flush().await
+            {
+                self.lose_link(id, &error);
+            }
         }
     }
 

@@ -29,9 +29,11 @@ use crate::message_body;
 
 /// Interval for polling the outbox in the absence of change notifications.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after publishing two or more rows at once. The next changes wait up to this long and travel together, so that
-/// every peer handles them with one sync instead of many.
-const BATCH_PAUSE: Duration = Duration::from_millis(50);
+/// After publishing two or more rows at once, the relay waits until no change has come for this long. The changes of a
+/// burst then travel together, so that every peer handles them with one sync instead of many.
+const QUIET_TIME: Duration = Duration::from_millis(20);
+/// The longest that a change waits for others.
+const MAX_PAUSE: Duration = Duration::from_millis(200);
 
 /// Publishes outbox rows until `token` is cancelled, and signs each update if `cluster` requires it. Signs at
 /// publication, so that a row that waited through a CA key rotation is still valid.
@@ -61,7 +63,7 @@ pub async fn run<B: Broker>(
         rng,
         failures: 0,
         retry_at: None,
-        next_batch_at: None,
+        pause: None,
         outage: LogThrottle::default(),
         state: None,
         in_flight: BTreeMap::new(),
@@ -95,8 +97,7 @@ struct Relay {
     failures: u32,
     /// When to resume sending after the broker refused a message.
     retry_at: Option<Instant>,
-    /// End of the current [`BATCH_PAUSE`].
-    next_batch_at: Option<Instant>,
+    pause: Option<Pause>,
     outage: LogThrottle,
     /// The relay's last reported state.
     state: Option<PartState>,
@@ -105,6 +106,19 @@ struct Relay {
     /// Sequence number of the last row sent.
     cursor: i64,
     content_at: watch::Receiver<Option<SocketAddr>>,
+}
+
+/// The wait for further changes of a burst.
+#[derive(Clone, Copy)]
+struct Pause {
+    began_at: Instant,
+    changed_at: Instant,
+}
+
+impl Pause {
+    fn end(self) -> Instant {
+        (self.changed_at + QUIET_TIME).min(self.began_at + MAX_PAUSE)
+    }
 }
 
 struct InFlight {
@@ -154,9 +168,9 @@ impl Relay {
             }
             tokio::select! {
                 outcomes = publisher.settled() => self.settle(outcomes?).await?,
-                () = changed(&mut self.changes) => {}
+                () = changed(&mut self.changes) => self.pause = self.pause.map(|it| Pause { changed_at: Instant::now(), ..it }),
                 () = at(self.retry_at) => self.retry_at = None,
-                () = at(self.next_batch_at) => self.next_batch_at = None,
+                () = at(self.pause.map(Pause::end)) => self.pause = None,
                 _ = poll.tick() => {}
             }
         }
@@ -165,7 +179,7 @@ impl Relay {
     /// Sends pending rows until the window is full.
     async fn fill(&mut self, publisher: &mut impl Publisher) -> Result<(), RelayError> {
         let capacity = WINDOW.saturating_sub(self.in_flight.len());
-        if capacity == 0 || self.retry_at.is_some() || self.next_batch_at.is_some() {
+        if capacity == 0 || self.retry_at.is_some() || self.pause.is_some() {
             return Ok(());
         }
         if self.in_flight.is_empty() {
@@ -175,7 +189,7 @@ impl Relay {
         let rows = self.store.outbox_pending(self.cursor, u32::try_from(capacity).unwrap_or(u32::MAX)).await?;
         // A backlog is sent without pauses.
         if (2..capacity).contains(&rows.len()) {
-            self.next_batch_at = Some(Instant::now() + BATCH_PAUSE);
+            self.pause = Some(Pause { began_at: Instant::now(), changed_at: Instant::now() });
         }
         let mut messages = Vec::with_capacity(rows.len());
         for mut row in rows {
