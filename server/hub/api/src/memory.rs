@@ -9,6 +9,7 @@ use axum::response::IntoResponse as _;
 use futures_util::{Stream, StreamExt as _};
 use grapevine_base::names::QualifiedName;
 use grapevine_base::timers::scaled;
+use grapevine_storage::blobs::reader::BLOCKS_IN_MEMORY;
 use grapevine_storage::store::error::StoreError;
 use serde::Serialize;
 use shared::content::chunker::average_bytes;
@@ -23,6 +24,9 @@ const BUDGET_BYTES: u32 = 96 << 20;
 const DOWNLOAD_BYTES: u32 = 64 << 20;
 const INSTALL_BYTES: u32 = 32 << 20;
 const LANE_BYTES: u32 = 24 << 20;
+const LARGE_BLOCKS_BYTES: u32 = 8 << 20;
+/// The size of the blocks in which a fast download reads its blob.
+const LARGE_BLOCK_BYTES: usize = 512 << 10;
 /// Smaller needs never wait, because the limit on connections bounds their sum.
 const UNCOUNTED_BYTES: u64 = 64 << 10;
 /// Well below the minute after which the CLI and nginx give up on a response.
@@ -41,6 +45,8 @@ static DOWNLOADS: Semaphore = Semaphore::const_new(DOWNLOAD_BYTES as usize);
 static INSTALLS: Semaphore = Semaphore::const_new(INSTALL_BYTES as usize);
 /// The part of the budget for the buffers of lanes, which only make an upload faster.
 static LANES: Semaphore = Semaphore::const_new(LANE_BYTES as usize);
+/// The part of [`DOWNLOADS`] for large blocks, which only make a download faster.
+static LARGE_BLOCKS: Semaphore = Semaphore::const_new(LARGE_BLOCKS_BYTES as usize);
 
 /// A share of the budget, which dropping returns.
 #[derive(Debug, Default)]
@@ -123,6 +129,19 @@ pub(crate) async fn known_chunks_bytes(state: &AppState, name: &QualifiedName) -
 }
 
 impl Reservation {
+    /// Adds the memory for a download of `bytes` in large blocks, if that is free. Returns their size, or else 0.
+    pub(crate) async fn add_large_blocks(&mut self, bytes: u64) -> usize {
+        let needed_bytes = (BLOCKS_IN_MEMORY * LARGE_BLOCK_BYTES) as u64;
+        if bytes < needed_bytes {
+            return 0;
+        }
+
+        let pools = [(&LARGE_BLOCKS, LARGE_BLOCKS_BYTES), (&DOWNLOADS, DOWNLOAD_BYTES), (&BUDGET, BUDGET_BYTES)];
+        let Ok(more) = reserve_within(needed_bytes, Duration::ZERO, &pools).await else { return 0 };
+        self.0.extend(more.0);
+        LARGE_BLOCK_BYTES
+    }
+
     /// Returns the budget that `bytes` do not need, and the rest once they are dropped.
     pub(crate) fn into_body(mut self, mut bytes: Vec<u8>) -> Bytes {
         bytes.shrink_to_fit();

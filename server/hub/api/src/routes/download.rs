@@ -141,9 +141,10 @@ pub(crate) async fn respond(
     }
     let part = requested_part(request, file)?;
     let bytes = part.clone().unwrap_or(0..file.size_bytes);
-    let memory = memory::reserve_download(if request.method == Method::HEAD { 0 } else { file.size_bytes }).await?;
-    let blocks = memory.attach(open(bytes.clone()).await?.into_blocks(report));
     let length = bytes.end - bytes.start;
+    let mut memory = memory::reserve_download(if request.method == Method::HEAD { 0 } else { file.size_bytes }).await?;
+    let block_bytes = memory.add_large_blocks(length).await;
+    let blocks = memory.attach(open(bytes.clone()).await?.with_blocks_of(block_bytes).into_blocks(report));
     let body = if request.method == Method::HEAD { Body::empty() } else { blocks };
     let mut response = (content_headers(file), body).into_response();
     response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
