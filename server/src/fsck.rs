@@ -16,6 +16,7 @@ use grapevine_sqlite::DbError;
 use grapevine_sqlite::connections::open_read_only;
 use grapevine_storage::blobs::{BlobStore, LOST_DIR, TEMP_DIR};
 use grapevine_storage::store::error::StoreError;
+use grapevine_storage::store::in_flight;
 use grapevine_storage::store::startup::{CATALOGUE_FILE, TABLES, evidence_of_catalogue, leftover_blobs};
 use grapevine_storage::store::{metadata, schema};
 use rusqlite::Connection;
@@ -300,8 +301,7 @@ impl<W: Write> Check<'_, W> {
                 self.fault(&format!("{}: unexpected directory among temporary files; remove it", path.display()))?;
                 continue;
             }
-            // The next start needs this marker to recognise a leftover blob.
-            if hash_from_name(&path).is_some() {
+            if in_flight::is_marker(&path) {
                 continue;
             }
             let action = if self.repair && directory::remove(&path).is_ok() {
@@ -358,7 +358,7 @@ fn verify_blob(path: &Path, hash: ContentHash, size_bytes: Option<u64>) -> Resul
     Ok((digest::hash(&blob, &[]).map_err(unreadable)? != Some(hash)).then_some(BlobFault::Bytes { read }))
 }
 
-/// Parses the hash from the file name of a quarantined blob or a marker, ignoring any suffix.
+/// Parses the hash from the file name of a quarantined blob, ignoring any suffix.
 fn hash_from_name(path: &Path) -> Option<ContentHash> {
     let name = path.file_name()?.to_str()?;
     name.split('.').next()?.parse().ok()

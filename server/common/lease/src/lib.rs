@@ -1,13 +1,23 @@
-//! Proves with a write lease that nothing else has a file open. Unlike `/proc`, a lease covers every user and container.
-//!
-//! Neither rustix nor nix has the call. It is in a crate of its own so that all others can forbid unsafe code.
+//! Makes the two calls that neither rustix nor nix has: write leases and `sync_file_range`. They are in a crate of their own so
+//! that all others can forbid unsafe code.
 
 use std::fs::File;
 
 /// Returns whether `file` is provably not open elsewhere, mapped or running. There is no proof on a file system without
-/// leases, or for another user's file without `CAP_LEASE`.
+/// leases, or for another user's file without `CAP_LEASE`. Unlike `/proc`, a lease covers every user and container.
 pub fn is_only_handle(file: &File) -> bool {
     take_and_return(file)
+}
+
+/// Starts writing `file` to the disk, without waiting. It is only advice: the sync that must follow reports any error.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the call"))]
+pub fn start_writeback(file: &File) {
+    // SAFETY: `file` keeps the descriptor open, and the call takes only integers.
+    #[cfg(target_os = "linux")]
+    #[expect(unsafe_code, reason = "no dependency wraps this call")]
+    unsafe {
+        libc::sync_file_range(std::os::fd::AsRawFd::as_raw_fd(file), 0, 0, libc::SYNC_FILE_RANGE_WRITE);
+    }
 }
 
 #[cfg(target_os = "linux")]

@@ -145,7 +145,10 @@ async fn conclude(state: &AppState, request: &Request, outcome: &Outcome, asks_f
     } else if outcome.effect == Effect::Updated && !outcome.is_replayed {
         fleet.pardon_trials(&outcome.file);
     }
-    fleet.wake_rollouts();
+    // A new file that no machine deploys has no rollout and no turns.
+    if outcome.effect != Effect::Created || request.is_deployed || request.is_name_deployed {
+        fleet.wake_rollouts();
+    }
     outcome.operation.inspect(|id| fleet.follow_operation(*id));
 
     let stages = if matches!(outcome.effect, Effect::Staged(_)) {

@@ -12,12 +12,13 @@ pub(crate) mod objects;
 pub(crate) mod packs;
 pub mod reader;
 mod sharing;
+pub mod staged;
 mod temporary;
 pub(crate) mod upload;
 pub mod writer;
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,24 +26,36 @@ use std::sync::Arc;
 use grapevine_base::paths::is_free;
 use grapevine_blob::damage::BlobFault;
 use grapevine_blob::error::BlobError;
-use grapevine_blob::listing::{entries, hashes_in, inspect, move_non_directory, move_to, set_aside, size_at};
+use grapevine_blob::listing::{
+    entries, hashes_in, inspect, inspect_expecting, move_non_directory, move_to, set_aside, size_at,
+};
 use grapevine_blob::{Blob, directory, manifests};
 use shared::ids::ContentHash;
+use tempfile::NamedTempFile;
 use tracing::{info, warn};
 
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::reader::{BlobRange, BlobReader};
-use crate::blobs::writer::{BlobWriter, StagedBlob};
+use crate::blobs::staged::{Data, StagedBlob};
+use crate::blobs::writer::BlobWriter;
 
 /// Subdirectory for unreferenced blobs.
 pub const LOST_DIR: &str = "lost";
 pub const TEMP_DIR: &str = "tmp";
+const INSTALL: &str = "rename a blob into place";
 
 /// A directory of content-addressed blobs.
 #[derive(Debug, Clone)]
 pub struct BlobStore {
     dir: PathBuf,
     temp_dir: PathBuf,
+}
+
+/// A small blob in a temporary file that is not synced yet. Dropping it deletes the file.
+#[derive(Debug)]
+pub(crate) struct WrittenBlob {
+    file: NamedTempFile,
+    pub(crate) hash: ContentHash,
 }
 
 /// Number and total size of the unreferenced blobs in `lost`.
@@ -87,8 +100,8 @@ impl BlobStore {
     }
 
     /// Starts receiving a blob of at most `bytes_max` bytes. Writes are checked against `space`.
-    pub(crate) async fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> Result<BlobWriter, BlobError> {
-        BlobWriter::begin(self.temp_dir.clone(), bytes_max, space).await
+    pub(crate) fn receive(&self, bytes_max: u64, space: Arc<DiskSpace>) -> BlobWriter {
+        BlobWriter::new(self.temp_dir.clone(), bytes_max, space)
     }
 
     /// Opens a byte range of a blob. Each chunk is verified before it is returned.
@@ -99,29 +112,50 @@ impl BlobStore {
         BlobReader::open(self.dir.clone(), range).await
     }
 
-    /// Makes earlier renames durable.
-    pub(crate) fn sync(&self) -> Result<(), BlobError> {
+    /// Syncs `written` and renames them into place, and makes all renames durable. Performs blocking I/O.
+    pub(crate) fn sync(&self, written: Vec<WrittenBlob>) -> Result<(), BlobError> {
+        // No `syncfs`, which would make every commit wait for other programs' data.
+        written.iter().try_for_each(|blob| blob.file.as_file().sync_all()).map_err(BlobError::io("sync a blob"))?;
+        for WrittenBlob { mut file, hash } in written {
+            directory::install_small(file.path(), &self.dir, hash).map_err(BlobError::io(INSTALL))?;
+            file.disable_cleanup(true);
+        }
         sync_dir(&self.dir)
     }
 
-    /// Renames a received blob into place, which is durable after [`Self::sync`]. Replaces any existing copy, because
-    /// only the new one has just been verified. Anything at that path other than a regular file moves to `lost`.
-    pub(crate) fn rename_into_place(&self, staged: StagedBlob) -> Result<(), BlobError> {
-        if let Some(fault) = self.fault(staged.hash, staged.size_bytes).filter(|fault| *fault != BlobFault::Missing) {
-            warn!(content = %staged.hash, "replacing a damaged blob with a fresh copy: {fault}");
+    /// Renames a received blob into place. One that was in memory is only written, and returned for [`Self::sync`], after
+    /// which both kinds are durable. Performs blocking I/O.
+    ///
+    /// It replaces any existing copy, because only the new one has just been verified. Anything at that path other than
+    /// a regular file moves to `lost`.
+    pub(crate) fn add(&self, staged: StagedBlob) -> Result<Option<WrittenBlob>, BlobError> {
+        let StagedBlob { data, hash, size_bytes, manifest, .. } = staged;
+        if let Some(fault) = self.fault(hash, size_bytes).filter(|fault| *fault != BlobFault::Missing) {
+            warn!(content = %hash, "replacing a damaged blob with a fresh copy: {fault}");
             if fault == BlobFault::NotAFile {
-                move_to(&self.dir, staged.hash, LOST_DIR)
+                move_to(&self.dir, hash, LOST_DIR)
                     .map_err(BlobError::io("quarantine the entry occupying a blob's path"))?;
             }
         }
+
         // Not fatal: the manifest can be rebuilt.
-        if let Err(error) = manifests::save(&self.dir, staged.hash, staged.size_bytes, &staged.manifest) {
-            warn!(%error, content = %staged.hash, "failed to save a blob's manifest");
+        if let Err(error) = manifests::save(&self.dir, hash, size_bytes, &manifest) {
+            warn!(%error, content = %hash, "failed to save a blob's manifest");
         }
-        let installed = directory::install(staged.path(), &self.dir, staged.hash);
-        // Deletes whatever remains under the temporary name.
-        drop(staged);
-        installed.map_err(BlobError::io("rename a blob into place"))
+
+        match data {
+            Data::Memory { bytes, temp_dir } => {
+                let mut file = temporary::create(&temp_dir)?;
+                file.write_all(&bytes).map_err(BlobError::io("write a blob"))?;
+                // One commit of the file system's journal then covers the whole batch.
+                grapevine_lease::start_writeback(file.as_file());
+                Ok(Some(WrittenBlob { file, hash }))
+            }
+            // Dropping it deletes whatever remains under the temporary name.
+            Data::Synced(temporary) => {
+                directory::install(temporary.path(), &self.dir, hash).map(|()| None).map_err(BlobError::io(INSTALL))
+            }
+        }
     }
 
     /// Deletes a blob if it exists. Anything other than a regular file moves to `lost` instead. Performs blocking I/O.
@@ -149,7 +183,7 @@ impl BlobStore {
 
     /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
     pub(crate) fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
-        match inspect(&self.dir, hash) {
+        match inspect_expecting(&self.dir, hash, size_bytes) {
             Ok(found) if found.size_bytes == size_bytes => None,
             Ok(found) => Some(BlobFault::Length { found: found.size_bytes, expected: size_bytes }),
             Err(BlobError::Bad(fault)) => Some(fault),
@@ -253,7 +287,7 @@ mod tests {
 
     async fn receive(blobs: &BlobStore, bytes: &'static [u8]) -> StagedBlob {
         let space = Arc::new(DiskSpace::open(&blobs.dir, 0));
-        let mut writer = blobs.receive(1000, space).await.unwrap();
+        let mut writer = blobs.receive(1000, space);
         writer.write(Bytes::from_static(bytes)).await.unwrap();
         writer.finish().await.unwrap()
     }
@@ -271,7 +305,7 @@ mod tests {
         blobs.make().unwrap();
         let (kept, dropped) = (receive(&blobs, b"one").await, receive(&blobs, b"two").await);
         let (hash, other) = (kept.hash, dropped.hash);
-        blobs.rename_into_place(kept).unwrap();
+        blobs.sync(Vec::from_iter(blobs.add(kept).unwrap())).unwrap();
         drop(dropped);
         assert_eq!(read(&blobs, hash).await.unwrap(), b"one");
         assert!(matches!(read(&blobs, other).await, Err(BlobError::Bad(BlobFault::Missing))));
@@ -285,5 +319,24 @@ mod tests {
         assert_eq!((blobs.fault(hash, 3), blobs.lost().unwrap()), (None, LostBlobs::default()));
         blobs.forget(hash).unwrap();
         assert!(!blobs.has_any().unwrap());
+    }
+
+    #[tokio::test]
+    async fn small_blob_replaces_no_copy_before_it_is_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        let blobs = BlobStore::at(dir.path().join("contents"));
+        blobs.make().unwrap();
+        let staged = receive(&blobs, b"one").await;
+        let hash = staged.hash;
+        assert_eq!(blobs.temp_dir.read_dir().unwrap().count(), 0, "it is in memory");
+
+        fs::write(blobs.path(hash), "old").unwrap();
+        drop(blobs.add(staged).unwrap());
+        let written = [receive(&blobs, b"one").await, receive(&blobs, b"one").await].map(|it| blobs.add(it).unwrap());
+        assert_eq!(fs::read(blobs.path(hash)).unwrap(), b"old");
+
+        blobs.sync(written.into_iter().flatten().collect()).unwrap();
+        assert_eq!(read(&blobs, hash).await.unwrap(), b"one");
+        assert_eq!(blobs.temp_dir.read_dir().unwrap().count(), 0);
     }
 }

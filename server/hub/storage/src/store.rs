@@ -22,7 +22,7 @@ pub mod deployments;
 mod divergence;
 pub mod error;
 pub mod host;
-mod in_flight;
+pub mod in_flight;
 mod inherited;
 pub mod known_chunks;
 mod known_queues;
@@ -74,7 +74,7 @@ use uuid::Uuid;
 
 use crate::blobs::BlobStore;
 use crate::blobs::disk_space::DiskSpace;
-use crate::blobs::writer::StagedBlob;
+use crate::blobs::staged::StagedBlob;
 use crate::sql::Sql;
 use crate::store::bad_blobs::BadBlobs;
 use crate::store::catalogue::{Catalogue, Committed};
@@ -142,8 +142,6 @@ struct StoreInner {
     space_errors: Mutex<LogThrottle>,
     bad_blobs: BadBlobs,
     in_flight: InFlight,
-    /// Whether the blob directory must be synced before the next commit. Used only by the database writer.
-    has_unsynced_blobs: AtomicBool,
     /// Whether a backup has postponed the deletion of blobs.
     has_postponed_deletions: AtomicBool,
     interrupted: InterruptedUploads,
@@ -184,7 +182,6 @@ impl StoreInner {
             space_errors: Mutex::default(),
             bad_blobs: BadBlobs::new(hub.clone()),
             in_flight: InFlight::default(),
-            has_unsynced_blobs: AtomicBool::new(false),
             has_postponed_deletions: AtomicBool::new(false),
             interrupted: InterruptedUploads::default(),
             sha256: sha256::Computations::default(),

@@ -7,7 +7,7 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_base::patch_savings;
 use grapevine_fleet::uploads::Announcement;
-use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::blobs::staged::StagedBlob;
 use grapevine_storage::store::delta::{DeltaError, DeltaWriter};
 use grapevine_storage::store::readers::Readers;
 use shared::content::block_patch::PatchError;
@@ -149,7 +149,7 @@ impl Assembly<'_> {
             }
             DeltaRecord::Size(bytes) if bytes > bytes_max => return Err(ApiError::TooLarge(bytes_max)),
             DeltaRecord::Size(bytes) => {
-                self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes())).await?;
+                self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes()))?;
             }
             DeltaRecord::Manifest(bytes) => self.announce(&bytes).await?,
             DeltaRecord::Literal(data) => {

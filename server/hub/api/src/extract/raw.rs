@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use futures_util::StreamExt as _;
-use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::blobs::staged::StagedBlob;
 use grapevine_storage::store::metadata::DEFAULT_MEDIA_TYPE;
 
 use crate::AppState;
@@ -37,7 +37,7 @@ pub(crate) async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -
     if announced > bytes_max {
         return Err(ApiError::TooLarge(bytes_max));
     }
-    state.store.admit(announced).await?;
+    state.store.admit(announced)?;
     let _memory = reserve_upload(headers).await?;
     let mut blob = state.store.receive(bytes_max).await?;
     let (mut chunks, mut min_rate) = (body.into_data_stream(), state.config.limits.pace());

@@ -9,7 +9,7 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_fleet::followers::Follower;
-use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::blobs::staged::StagedBlob;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::error::{NameConflict, StoreError};
 use grapevine_storage::store::metadata::FileRecord;

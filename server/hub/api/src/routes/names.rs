@@ -1,6 +1,7 @@
 //! Routes to publish, download, list and delete files by name. The owner is the user in `X-User-Id`, or else the caller.
 
 use std::convert::identity;
+use std::io::{Cursor, Read, Seek};
 use std::time::Duration;
 
 use axum::Json;
@@ -16,7 +17,8 @@ use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_control::wire::set::MemberIn;
 use grapevine_fleet::uploads::Announcement;
-use grapevine_storage::blobs::writer::{StagedBlob, UNCOMPUTED_SHA256};
+use grapevine_storage::blobs::staged::StagedBlob;
+use grapevine_storage::blobs::writer::UNCOMPUTED_SHA256;
 use grapevine_storage::store::NewContent;
 use grapevine_storage::store::commit::{Allowances, Request, Staging, Target};
 use grapevine_storage::store::error::StoreError;
@@ -290,7 +292,7 @@ async fn receive_and_publish(
         }
         None => declared,
     };
-    let is_large = received.size_bytes > MAX_LAZY_DIGEST_BYTES && received.path().is_file();
+    let is_large = received.size_bytes > MAX_LAZY_DIGEST_BYTES && !received.is_layered();
     let new = NewContent { name: name.name.to_string(), content_type, received };
     if dry_run {
         return diffs::preview(&state, &name, new.received, request.readers, preview).await;
@@ -349,14 +351,18 @@ async fn is_latest_directory(state: &AppState, name: &QualifiedName, blob: &Stag
 
 /// Validates a directory archive and counts its entries. Returns `None` for other content.
 async fn inspect(blob: StagedBlob) -> Result<(StagedBlob, Option<u64>), ApiError> {
-    let count = move || {
-        let opened = blob.open().map_err(DirectoryError::Io)?;
-        match directory::read(opened.reader(), |_entry, _offset| Ok(())) {
-            Err(DirectoryError::NotMarked) => Ok((blob, None)),
-            counted => counted.map(|entries| (blob, Some(entries))),
-        }
-    };
+    if let Some(bytes) = blob.in_memory() {
+        return Ok(count_entries(Cursor::new(bytes)).map(|entries| (blob, entries))?);
+    }
+    let count = move || count_entries(blob.open().map_err(DirectoryError::Io)?.reader()).map(|entries| (blob, entries));
     Ok(spawn_blocking(count).await??)
+}
+
+fn count_entries(content: impl Read + Seek) -> Result<Option<u64>, DirectoryError> {
+    match directory::read(content, |_entry, _offset| Ok(())) {
+        Err(DirectoryError::NotMarked) => Ok(None),
+        counted => counted.map(Some),
+    }
 }
 
 /// Download a file by name

@@ -24,7 +24,7 @@ use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::objects::Objects;
 use crate::blobs::reader::await_arrival;
 use crate::blobs::reader::{BlobRange, BlobReader};
-use crate::blobs::writer::StagedBlob;
+use crate::blobs::staged::StagedBlob;
 
 /// Downloads from the bucket that run at once. Further ones wait.
 const MAX_DOWNLOADS: usize = 32;
@@ -80,7 +80,7 @@ impl Cache {
     /// Keeps an uploaded blob. A failure is harmless, because the bucket has it. Performs blocking I/O.
     pub(crate) fn add(&self, staged: StagedBlob) {
         let (hash, size_bytes) = (staged.hash, staged.size_bytes);
-        match self.blobs.rename_into_place(staged) {
+        match self.blobs.add(staged).and_then(|written| written.map_or(Ok(()), |it| self.blobs.sync(vec![it]))) {
             Ok(()) => self.state.lock().usage.insert(hash, size_bytes, Instant::now()),
             Err(error) => warn!(error = &error as &dyn std::error::Error, content = %hash, "failed to cache a blob"),
         }

@@ -5,14 +5,20 @@ use std::io;
 use std::path::Path;
 
 use grapevine_blob::directory::{self, LAYERED_SUFFIX};
+use grapevine_blob::error::BlobError;
 use grapevine_blob::{Blob, sharing};
-use tempfile::{Builder, TempDir, TempPath};
+use tempfile::{Builder, NamedTempFile, TempDir, TempPath};
 
 /// Dropping it deletes the entry.
 #[derive(Debug)]
 pub(super) enum Temporary {
     Plain(TempPath),
     Layered(TempDir),
+}
+
+/// Performs blocking I/O.
+pub(super) fn create(temp_dir: &Path) -> Result<NamedTempFile, BlobError> {
+    NamedTempFile::new_in(temp_dir).map_err(BlobError::io("create a temporary file"))
 }
 
 impl Temporary {

@@ -1,19 +1,21 @@
 //! Streams a new blob to a temporary file, hashing and chunking it as it arrives.
 //!
 //! Each buffer is processed on two threads while the next one fills, because computing the hashes sequentially is
-//! slower than the disk.
+//! slower than the disk. A small blob stays in memory until its commit, which saves it every change of thread. The
+//! limit on connections bounds their sum.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::{io, thread};
 
 use bytes::Bytes;
 use grapevine_base::blocking::{Blocking, spawn_blocking};
+use grapevine_blob::Blob;
 use grapevine_blob::arrival::Arrival;
+use grapevine_blob::directory::MAX_SMALL_BYTES;
 use grapevine_blob::error::BlobError;
-use grapevine_blob::{Blob, directory};
 use sha2::{Digest as _, Sha256};
 use shared::content::bitset::BitSet;
 use shared::content::manifest::Manifest;
@@ -26,7 +28,8 @@ use tokio::sync::watch;
 use crate::blobs::disk_space::DiskSpace;
 use crate::blobs::objects::Objects;
 use crate::blobs::sharing::{Completed, Sharing};
-use crate::blobs::temporary::Temporary;
+use crate::blobs::staged::{Data, StagedBlob};
+use crate::blobs::temporary::{self, Temporary};
 use crate::blobs::upload::Upload;
 
 /// Stands for the SHA-256 of a blob from a delta upload, until it is computed for a download.
@@ -43,6 +46,9 @@ static ZERO_BLOCK: [u8; 4096] = [0; 4096];
 pub struct BlobWriter {
     /// The temporary file and hashers, or `None` after an error or cancellation.
     work: Option<Work>,
+    temp_dir: PathBuf,
+    space: Arc<DiskSpace>,
+    needs_sha256: bool,
     buffer: Vec<Bytes>,
     /// Short pieces that follow `buffer`, joined so that each does not cost an allocation and a system call.
     tail: Vec<u8>,
@@ -55,6 +61,8 @@ pub struct BlobWriter {
 /// The file and hashers, either idle or owned by the tasks processing the last buffer.
 #[derive(Debug)]
 enum Work {
+    /// No buffer has filled, so there is no file yet.
+    Unopened,
     Idle(PartialFile, Box<Hashes>),
     Running(Blocking<Result<PartialFile, BlobError>>, Blocking<Result<Box<Hashes>, BlobError>>),
 }
@@ -85,64 +93,25 @@ struct Hashes {
     scanner: Scanner,
 }
 
-/// A complete blob, synced to a temporary file. Dropping it deletes the file.
-#[derive(Debug)]
-pub struct StagedBlob {
-    temporary: Temporary,
-    /// BLAKE3 hash of the blob.
-    pub hash: ContentHash,
-    pub sha256: [u8; 32],
-    pub size_bytes: u64,
-    pub manifest: Scanned,
-    /// The unfinished copy in the shared bucket.
-    pub(crate) upload: Option<Upload>,
-    /// The blob with which this one shares data.
-    pub(crate) base: Option<ContentHash>,
-    /// Whether this is the stored blob under another name, which nothing has verified.
-    pub(crate) is_unread: bool,
-}
-
-impl StagedBlob {
-    /// Returns the path of the temporary file or, after a delta upload that shares data, directory.
-    pub fn path(&self) -> &Path {
-        self.temporary.path()
-    }
-
-    /// Opens the blob for reading. Performs blocking I/O.
-    pub fn open(&self) -> io::Result<Blob> {
-        Ok(directory::open_path(self.path())?)
-    }
-}
-
 impl BlobWriter {
-    pub(super) async fn begin(temp_dir: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Result<Self, BlobError> {
-        let make = move || NamedTempFile::new_in(temp_dir).map_err(BlobError::io("create a temporary file"));
-        let partial = PartialFile {
-            file: join_task(spawn_blocking(make)).await?,
+    pub(super) fn new(temp_dir: PathBuf, bytes_max: u64, space: Arc<DiskSpace>) -> Self {
+        Self {
+            work: Some(Work::Unopened),
+            temp_dir,
             space,
-            sha256: Some(Box::default()),
-            sharing: None,
-            size_bytes: 0,
-            ends_in_hole: false,
-            is_uploaded: false,
-            sync: None,
-            next_sync_bytes: SYNC_BYTES,
-            arrival: None,
-        };
-        let work = Some(Work::Idle(partial, Box::default()));
-        Ok(Self {
-            work,
+            needs_sha256: true,
             buffer: Vec::new(),
             tail: Vec::new(),
             buffered_bytes: 0,
             received_bytes: 0,
             bytes_max,
             upload: None,
-        })
+        }
     }
 
     /// Leaves the SHA-256 for later. Without SHA instructions, it takes longer than all other work on an upload.
     pub(crate) fn skip_sha256(&mut self) {
+        self.needs_sha256 = false;
         if let Some(Work::Idle(partial, _)) = &mut self.work {
             partial.sha256 = None;
         }
@@ -238,8 +207,12 @@ impl BlobWriter {
 
     /// With `trusts_repeat`, a blob that only repeats its base is not read.
     pub(crate) async fn finish_with(mut self, trusts_repeat: bool) -> Result<StagedBlob, BlobError> {
-        let (mut partial, mut hashes) = self.wait_idle().await?;
         self.end_tail();
+        if matches!(self.work, Some(Work::Unopened)) && self.received_bytes <= MAX_SMALL_BYTES {
+            return self.finish_in_memory();
+        }
+
+        let (mut partial, mut hashes) = self.wait_idle().await?;
         let finish = move || {
             if let Some(upload) = self.upload.as_mut().filter(|_| partial.size_bytes == 0) {
                 upload.content = Some(self.buffer.concat().into());
@@ -250,6 +223,20 @@ impl BlobWriter {
             partial.finish(*hashes, self.upload, trusts_repeat)
         };
         join_task(spawn_blocking(finish)).await
+    }
+
+    fn finish_in_memory(self) -> Result<StagedBlob, BlobError> {
+        let size_bytes = self.received_bytes;
+        self.space.check(size_bytes)?;
+
+        let mut hashes = Hashes::default();
+        hashes.add(&self.buffer)?;
+        let (hash, manifest) = hashes.finish()?;
+        let bytes = self.buffer.concat();
+        let sha256 = if self.needs_sha256 { Sha256::digest(&bytes).into() } else { UNCOMPUTED_SHA256 };
+
+        let data = Data::Memory { bytes, temp_dir: self.temp_dir };
+        Ok(StagedBlob { data, hash, sha256, size_bytes, manifest, upload: None, base: None, is_unread: false })
     }
 
     fn end_tail(&mut self) {
@@ -279,6 +266,11 @@ impl BlobWriter {
     /// Waits for the previous buffer to be written and hashed.
     async fn wait_idle(&mut self) -> Result<(PartialFile, Box<Hashes>), BlobError> {
         match self.work.take().ok_or(BlobError::Interrupted)? {
+            Work::Unopened => {
+                let temp_dir = self.temp_dir.clone();
+                let file = join_task(spawn_blocking(move || temporary::create(&temp_dir))).await?;
+                Ok((PartialFile::new(file, Arc::clone(&self.space), self.needs_sha256), Box::default()))
+            }
             Work::Idle(partial, hashes) => Ok((partial, hashes)),
             Work::Running(partial, hashes) => {
                 let partial = join_task(partial).await?;
@@ -291,6 +283,21 @@ impl BlobWriter {
 }
 
 impl PartialFile {
+    fn new(file: NamedTempFile, space: Arc<DiskSpace>, needs_sha256: bool) -> Self {
+        Self {
+            file,
+            space,
+            sha256: needs_sha256.then(Box::default),
+            sharing: None,
+            size_bytes: 0,
+            ends_in_hole: false,
+            is_uploaded: false,
+            sync: None,
+            next_sync_bytes: SYNC_BYTES,
+            arrival: None,
+        }
+    }
+
     fn add(&mut self, pieces: &[Bytes]) -> Result<(), BlobError> {
         let bytes = pieces.iter().map(|piece| u64::try_from(piece.len()).unwrap_or(u64::MAX)).sum();
         self.space.check(bytes)?;
@@ -355,7 +362,7 @@ impl PartialFile {
             let size_bytes = self.size_bytes;
             let base = Some(sharing.base());
             return Ok(StagedBlob {
-                temporary,
+                data: Data::Synced(temporary),
                 hash,
                 sha256: UNCOMPUTED_SHA256,
                 size_bytes,
@@ -370,13 +377,13 @@ impl PartialFile {
             self.extend_over_hole()?;
             self.file.as_file().sync_all().map_err(BlobError::io("sync a blob"))?;
         }
-        let hash = ContentHash(*hashes.content.finalize().as_bytes());
+        let (hash, manifest) = hashes.finish()?;
         Ok(StagedBlob {
-            temporary: Temporary::Plain(self.file.into_temp_path()),
+            data: Data::Synced(Temporary::Plain(self.file.into_temp_path())),
             hash,
             sha256: self.sha256.map_or(UNCOMPUTED_SHA256, |sha256| sha256.finalize().into()),
             size_bytes: self.size_bytes,
-            manifest: hashes.scanner.finish(hash)?,
+            manifest,
             upload,
             base: None,
             is_unread: false,
@@ -391,6 +398,11 @@ impl Hashes {
             self.scanner.push(piece)?;
         }
         Ok(())
+    }
+
+    fn finish(self) -> Result<(ContentHash, Scanned), BlobError> {
+        let hash = ContentHash(*self.content.finalize().as_bytes());
+        Ok((hash, self.scanner.finish(hash)?))
     }
 }
 
@@ -412,7 +424,7 @@ mod tests {
     async fn short_pieces_are_joined_in_order() {
         let dir = tempfile::tempdir().unwrap();
         let space = Arc::new(DiskSpace::open(dir.path(), 0));
-        let mut writer = BlobWriter::begin(dir.path().to_owned(), u64::MAX, space).await.unwrap();
+        let mut writer = BlobWriter::new(dir.path().to_owned(), u64::MAX, space);
         let mut expected = Vec::new();
         for number in 0..=300_000_u32 {
             let len = if number % 100_000 == 7 { 5000 } else { 1 };
@@ -422,7 +434,9 @@ mod tests {
             assert!(writer.buffer.len() <= 6);
         }
         let staged = writer.finish().await.unwrap();
-        assert!(std::fs::read(staged.path()).unwrap() == expected);
+        let mut written = Vec::new();
+        io::copy(&mut staged.open().unwrap().reader(), &mut written).unwrap();
+        assert!(written == expected);
         assert_eq!(blake3::hash(&expected), staged.hash.0);
     }
 
@@ -430,9 +444,10 @@ mod tests {
     async fn failed_background_sync_fails_the_upload() {
         let dir = tempfile::tempdir().unwrap();
         let space = Arc::new(DiskSpace::open(dir.path(), 0));
-        let mut writer = BlobWriter::begin(dir.path().to_owned(), u64::MAX, space).await.unwrap();
-        let Some(Work::Idle(partial, _)) = &mut writer.work else { panic!("a new writer is idle") };
+        let mut writer = BlobWriter::new(dir.path().to_owned(), u64::MAX, space);
+        let (mut partial, hashes) = writer.wait_idle().await.unwrap();
         partial.sync = Some(thread::spawn(|| Err(io::Error::other("lost write"))));
+        writer.work = Some(Work::Idle(partial, hashes));
         writer.write(Bytes::from_static(b"data")).await.unwrap();
         let error = writer.finish().await.unwrap_err();
         assert!(grapevine_base::error_chain::explain(&error).contains("lost write"), "{error}");

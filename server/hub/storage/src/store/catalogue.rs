@@ -14,7 +14,7 @@ use tracing::warn;
 
 use crate::blobs::objects::LeasedKey;
 use crate::blobs::packs::Layers;
-use crate::blobs::writer::StagedBlob;
+use crate::blobs::staged::StagedBlob;
 use crate::database::SharedDb;
 use crate::sql::{Sql, encoding_error};
 use crate::store::error::StoreError;

@@ -1,7 +1,5 @@
 //! The steps of which changes consist. Those that take a connection run inside a transaction.
 
-use std::sync::atomic::Ordering;
-
 use grapevine_base::clock;
 use grapevine_blob::damage::BlobFault;
 use grapevine_sqlite::DbError;
@@ -11,7 +9,7 @@ use shared::ids::{ContentHash, FileId, PeerId, UserId};
 use shared::wire::queue::ChangeKind;
 use uuid::Uuid;
 
-use crate::blobs::writer::StagedBlob;
+use crate::blobs::staged::StagedBlob;
 use crate::sql::Sql;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::catalogue::Committed;
@@ -112,7 +110,7 @@ impl StoreInner {
         self.schedule_deletion(connection, blobs)
     }
 
-    /// Schedules `blobs` for deletion after the commit, and returns them. Unlike markers, the rows survive power loss.
+    /// Schedules `blobs` for deletion after the commit, and returns them. Unlike the marker, the rows survive power loss.
     pub(super) fn schedule_deletion(
         &self,
         connection: &dyn Sql,
@@ -120,7 +118,7 @@ impl StoreInner {
     ) -> Result<Vec<ContentHash>, StoreError> {
         metadata::insert_pending_deletions(connection, &blobs, clock::now_ms())?;
         if let Some(connection) = connection.sqlite() {
-            blobs.iter().try_for_each(|hash| self.in_flight.mark(connection, &self.blobs, *hash))?;
+            self.in_flight.mark(connection, &self.blobs, &blobs)?;
         }
         Ok(blobs)
     }
@@ -154,10 +152,12 @@ impl StoreInner {
         if let Some(host) = &self.host {
             host.cache.add(received);
         } else if let Some(connection) = connection.sqlite() {
-            self.in_flight.mark(connection, &self.blobs, hash)?;
-            self.blobs.rename_into_place(received)?;
-            self.has_unsynced_blobs.store(true, Ordering::Relaxed);
-            self.bad_blobs.gone(hash);
+            self.in_flight.mark(connection, &self.blobs, &[hash])?;
+            let written = self.blobs.add(received)?;
+            if written.is_none() {
+                self.bad_blobs.gone(hash);
+            }
+            self.in_flight.sync_before_commit(written);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use grapevine_base::blocking::spawn_blocking;
 use grapevine_blob::Blob;
 use grapevine_blob::arrival::Arrival;
 use grapevine_blob::damage::{BlobFault, Inode};
+use grapevine_blob::directory::MAX_SMALL_BYTES;
 use grapevine_blob::error::BlobError;
 use grapevine_blob::manifests;
 use shared::content::manifest::Manifest;
@@ -16,7 +17,8 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use crate::blobs::reader::{BlobRange, BlobReader};
-use crate::blobs::writer::{BlobWriter, StagedBlob};
+use crate::blobs::staged::StagedBlob;
+use crate::blobs::writer::BlobWriter;
 use crate::store::Store;
 use crate::store::bad_blobs::BadBlob;
 use crate::store::catalogue::Committed;
@@ -29,10 +31,14 @@ impl Store {
     ///
     /// # Errors
     /// Returns [`BlobError::NoRoom`] or an I/O error.
-    pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
-        let space = Arc::clone(&self.inner.space);
-        let admitted = spawn_blocking(move || space.admit(bytes)).await;
-        let admitted = admitted.map_err(|_panicked| StoreError::Interrupted)?;
+    pub fn admit(&self, bytes: u64) -> Result<(), StoreError> {
+        // Every write is checked too, and a small blob is written at once.
+        if bytes <= MAX_SMALL_BYTES && !self.inner.space.is_low() {
+            return Ok(());
+        }
+
+        // This one query costs less than a change of thread.
+        let admitted = self.inner.space.admit(bytes);
         if admitted.is_err() {
             self.inner.interrupted.discard_all();
             self.inner.host.iter().for_each(|host| host.cache.request_space());
@@ -42,7 +48,7 @@ impl Store {
 
     /// Starts receiving a blob of at most `bytes_max` bytes.
     pub async fn receive(&self, bytes_max: u64) -> Result<BlobWriter, StoreError> {
-        let writer = self.inner.blobs.receive(bytes_max, Arc::clone(&self.inner.space)).await?;
+        let writer = self.inner.blobs.receive(bytes_max, Arc::clone(&self.inner.space));
         Ok(match &self.inner.host {
             Some(host) => writer.uploading_to(Arc::clone(&host.objects)).await?,
             None => writer,

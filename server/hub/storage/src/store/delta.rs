@@ -18,7 +18,8 @@ use shared::content::sharing::{MIN_SHARED_BYTES, chunks};
 use shared::ids::ChunkHash;
 use tokio::sync::watch;
 
-use crate::blobs::writer::{BlobWriter, StagedBlob};
+use crate::blobs::staged::StagedBlob;
+use crate::blobs::writer::BlobWriter;
 use crate::store::Store;
 use crate::store::error::StoreError;
 use crate::store::known_chunks::{Base, KnownChunks};

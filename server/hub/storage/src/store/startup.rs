@@ -93,7 +93,7 @@ fn prepare(connection: &Connection, options: OpenParams<'_>, path: &Path) -> Res
         .tidy(|hash| Ok::<_, StoreError>(leftovers.contains(&hash) || metadata::is_used(connection, hash)?))?;
     // The commit that released these blobs may not be durable yet.
     let in_flight = InFlight::default();
-    leftovers.into_iter().try_for_each(|hash| in_flight.mark(connection, options.blobs, hash))?;
+    in_flight.mark(connection, options.blobs, &Vec::from_iter(leftovers))?;
     Ok(Opened {
         key: Key::of(options.dir, options.new_identity)?,
         last_stamp: metadata::last_stamp(connection)?,

@@ -16,7 +16,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use grapevine_blob::error::BlobError;
 use grapevine_storage::blobs::reader::BlobReader;
-use grapevine_storage::blobs::writer::StagedBlob;
+use grapevine_storage::blobs::staged::StagedBlob;
 use grapevine_storage::store::commit::{CommitError, Outcome, Request, Target};
 use grapevine_storage::store::error::StoreError;
 use grapevine_storage::store::metadata::FileRecord;
@@ -401,7 +401,7 @@ async fn idempotency_key_deduplicates_uploads(backend: &impl Backend) {
 
 async fn aborted_upload_is_cleaned_up(backend: &impl Backend) {
     let store = backend.open().await;
-    store.admit(4).await.unwrap();
+    store.admit(4).unwrap();
     let mut broken_off = store.receive(BYTES_MAX).await.unwrap();
     broken_off.write(Bytes::from(vec![7; 500_000])).await.unwrap();
     assert_eq!(backend.incomplete_uploads(), 1);
