@@ -34,17 +34,16 @@ async fn health_responds_when_all_connections_are_busy() {
         App::start_limited(UPLOAD_MAX, Limits { connections: 4, connections_per_address: 4, ..Limits::default() })
             .await;
     let upload = format!(
-        "{}content-type: multipart/form-data; boundary=b\r\ncontent-length: 1000\r\n\r\n\
-         --b\r\ncontent-disposition: form-data; name=file; filename=a\r\n\r\n",
+        "{}content-type: multipart/form-data; boundary=b\r\ncontent-length: 1000\r\nexpect: 100-continue\r\n\r\n",
         head(&app, "POST /files")
     );
     let mut uploads = Vec::new();
     for _ in 0..4 {
         let mut client = RawClient::connect(app.address).await;
         client.write(&upload).await;
+        assert_eq!(client.response().await.status, 100);
         uploads.push(client);
     }
-    eventually("the uploads start", async || app.contents().1 == 4).await;
     for _ in 0..40 {
         assert_eq!(health(&app).await.status, 200);
     }
