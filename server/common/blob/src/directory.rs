@@ -9,6 +9,7 @@ use std::sync::Arc;
 use grapevine_base::os;
 use rustix::fs::{CWD, Mode, OFlags, RenameFlags, openat, renameat_with};
 use rustix::io::Errno;
+use shared::content::sharing::MIN_SHARED_BYTES;
 use shared::ids::{ContentHash, ManifestHash};
 use shared::wire::layout::Layout;
 
@@ -19,8 +20,9 @@ use crate::sharing::copy_whole;
 
 /// Ends the name of a layered blob's directory.
 pub const LAYERED_SUFFIX: &str = ".layers";
-/// A *small* blob has up to this size. It is received into memory, and is never layered.
+/// A *small* blob has up to this size. It may be received into memory, and is never layered.
 pub const MAX_SMALL_BYTES: u64 = 64 << 10;
+const _: () = assert!(MAX_SMALL_BYTES < MIN_SHARED_BYTES && MAX_SMALL_BYTES < placed::MIN_BYTES);
 pub const LAYOUT_FILE: &str = "layout";
 /// The subdirectory for a peer's downloads.
 pub const PARTIAL_DIR: &str = "partial";

@@ -5,6 +5,7 @@
 //! so nothing acts on a state that a restart could contradict.
 
 use std::fmt::Debug;
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use rusqlite::{Connection, ffi};
@@ -33,8 +34,8 @@ pub(super) enum Job {
 
 /// Coordinates files outside the database with its transactions. Runs on the writer thread.
 pub trait TransactionObserver: Debug + Send + Sync {
-    /// Makes durable what the transaction refers to. An error message rolls it back.
-    fn before_commit(&self) -> Result<(), String>;
+    /// Makes durable what the transaction refers to. An error rolls it back.
+    fn before_commit(&self) -> io::Result<()>;
     /// Receives the settled database, or the error of a commit that is in doubt, before the transaction's jobs return.
     fn after_transaction(&self, settled: Result<&Connection, &rusqlite::Error>);
 }
@@ -123,8 +124,10 @@ impl Writer {
 
     /// Commits the transaction. `changes` is the value of `total_changes` when it began.
     fn commit(&mut self, changes: u64) -> Result<(), Arc<rusqlite::Error>> {
-        if let Some(Err(message)) = self.observer.get().map(|observer| observer.before_commit()) {
-            let error = rusqlite::Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_IOERR_DIR_FSYNC), Some(message));
+        if let Some(Err(cause)) = self.observer.get().map(|observer| observer.before_commit()) {
+            let is_full = cause.kind() == io::ErrorKind::StorageFull;
+            let code = if is_full { ffi::SQLITE_FULL } else { ffi::SQLITE_IOERR_DIR_FSYNC };
+            let error = rusqlite::Error::SqliteFailure(ffi::Error::new(code), Some(cause.to_string()));
             log_error(&error, "failed to prepare a database commit");
             return Err(Arc::new(error));
         }

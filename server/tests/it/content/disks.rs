@@ -39,6 +39,29 @@ mod slow {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn small_files_do_not_pile_up_in_memory_while_the_disk_refuses_them() {
+        let fleet = Fleet::open(0, &[]);
+        let peer = Node::join(&[fleet.origin_port().await], &[]);
+        peer.wait_for_file(&fleet.upload("before", b"before").await, b"before");
+        let partial = peer.dir().join("contents/partial");
+        fs::remove_dir_all(&partial).unwrap();
+        fs::write(&partial, "").unwrap();
+
+        let mut files = Vec::new();
+        for name in ["a", "b"] {
+            let file = fleet.upload(name, name.as_bytes()).await;
+            peer.process().wait_for_log(format!("cannot download {} v1: failed to write to disk", file.id));
+            files.push((file, name));
+        }
+        assert_eq!(peer.process().count(format!("holds {}", files[1].0.id)), 0);
+
+        fs::remove_file(&partial).unwrap();
+        for (file, name) in &files {
+            peer.wait_for_blob(file, name.as_bytes());
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn empty_manifest_is_rebuilt() {
         let fleet = Fleet::open(0, &[]);
         let bytes = random_bytes(40, 3 * MIB);

@@ -149,7 +149,7 @@ impl Assembly<'_> {
             }
             DeltaRecord::Size(bytes) if bytes > bytes_max => return Err(ApiError::TooLarge(bytes_max)),
             DeltaRecord::Size(bytes) => {
-                self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes()))?;
+                self.state.store.admit(bytes.saturating_sub(self.blob.base_bytes())).await?;
             }
             DeltaRecord::Manifest(bytes) => self.announce(&bytes).await?,
             DeltaRecord::Literal(data) => {

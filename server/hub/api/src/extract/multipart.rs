@@ -48,7 +48,7 @@ pub async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -> Resul
         return Err(ApiError::TooLarge(bytes_max));
     }
     let form = Form::new(state, headers, body, digests)?;
-    state.store.admit(announced.unwrap_or_default())?;
+    state.store.admit(announced.unwrap_or_default()).await?;
     let _memory = reserve_upload(headers).await?;
     form.receive(state).await
 }

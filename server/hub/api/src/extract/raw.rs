@@ -37,7 +37,7 @@ pub(crate) async fn receive(state: &AppState, headers: &HeaderMap, body: Body) -
     if announced > bytes_max {
         return Err(ApiError::TooLarge(bytes_max));
     }
-    state.store.admit(announced)?;
+    state.store.admit(announced).await?;
     let _memory = reserve_upload(headers).await?;
     let mut blob = state.store.receive(bytes_max).await?;
     let (mut chunks, mut min_rate) = (body.into_data_stream(), state.config.limits.pace());

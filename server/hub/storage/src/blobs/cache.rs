@@ -80,8 +80,9 @@ impl Cache {
     /// Keeps an uploaded blob. A failure is harmless, because the bucket has it. Performs blocking I/O.
     pub(crate) fn add(&self, staged: StagedBlob) {
         let (hash, size_bytes) = (staged.hash, staged.size_bytes);
-        match self.blobs.add(staged).and_then(|written| written.map_or(Ok(()), |it| self.blobs.sync(vec![it]))) {
-            Ok(()) => self.state.lock().usage.insert(hash, size_bytes, Instant::now()),
+        match self.blobs.add(staged) {
+            // The upload to the bucket reads a file, so the blob was not in memory.
+            Ok(_) => self.state.lock().usage.insert(hash, size_bytes, Instant::now()),
             Err(error) => warn!(error = &error as &dyn std::error::Error, content = %hash, "failed to cache a blob"),
         }
     }

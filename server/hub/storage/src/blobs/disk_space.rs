@@ -117,7 +117,7 @@ impl DiskSpace {
 
     /// Checks that writing `bytes` leaves both the reserve and the margin free. Without the margin, an upload that is
     /// eventually refused would first trigger release of the reserve. Performs blocking I/O.
-    pub(super) fn check(&self, bytes: u64) -> Result<(), BlobError> {
+    pub(crate) fn check(&self, bytes: u64) -> Result<(), BlobError> {
         let needed = self.with_reserve(self.margin().saturating_add(bytes));
         if self.total()? < needed { Err(BlobError::NoRoom) } else { Ok(()) }
     }

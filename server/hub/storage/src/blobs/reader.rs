@@ -108,7 +108,7 @@ impl BlobReader {
         Self { prefetch: Some(Prefetch::Ready(first)), block_bytes: 0 }
     }
 
-    /// Reads as many chunks at once as fit in `block_bytes`. A change of thread costs as much as verifying a chunk.
+    /// Reads as many chunks at once as fit in `block_bytes`. A hand-off to a blocking thread costs as much as verifying a chunk.
     #[must_use]
     pub fn with_blocks_of(self, block_bytes: usize) -> Self {
         Self { block_bytes, ..self }

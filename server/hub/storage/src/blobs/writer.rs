@@ -1,8 +1,8 @@
 //! Streams a new blob to a temporary file, hashing and chunking it as it arrives.
 //!
 //! Each buffer is processed on two threads while the next one fills, because computing the hashes sequentially is
-//! slower than the disk. A small blob stays in memory until its commit, which saves it every change of thread. The
-//! limit on connections bounds their sum.
+//! slower than the disk. A small blob stays in memory until its commit, so it needs no blocking thread. The
+//! limit on connections bounds the number of such blobs.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
@@ -227,8 +227,6 @@ impl BlobWriter {
 
     fn finish_in_memory(self) -> Result<StagedBlob, BlobError> {
         let size_bytes = self.received_bytes;
-        self.space.check(size_bytes)?;
-
         let mut hashes = Hashes::default();
         hashes.add(&self.buffer)?;
         let (hash, manifest) = hashes.finish()?;

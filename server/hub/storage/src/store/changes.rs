@@ -47,7 +47,7 @@ impl StoreInner {
         size_bytes: u64,
     ) -> Result<Option<BlobFault>, DbError> {
         if self.host.is_none() {
-            return Ok(self.blobs.fault(hash, size_bytes));
+            return Ok(self.blobs.fault(hash, size_bytes).filter(|_| !self.in_flight.has_written(hash)));
         }
         let exists: bool =
             connection.scalar("SELECT EXISTS (SELECT FROM objects WHERE content = ?1)", &[&hash.to_string()])?;
@@ -152,6 +152,9 @@ impl StoreInner {
         if let Some(host) = &self.host {
             host.cache.add(received);
         } else if let Some(connection) = connection.sqlite() {
+            if received.in_memory().is_some() {
+                self.space.check(received.size_bytes)?;
+            }
             self.in_flight.mark(connection, &self.blobs, &[hash])?;
             let written = self.blobs.add(received)?;
             if written.is_none() {

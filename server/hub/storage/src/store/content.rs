@@ -31,14 +31,15 @@ impl Store {
     ///
     /// # Errors
     /// Returns [`BlobError::NoRoom`] or an I/O error.
-    pub fn admit(&self, bytes: u64) -> Result<(), StoreError> {
-        // Every write is checked too, and a small blob is written at once.
+    pub async fn admit(&self, bytes: u64) -> Result<(), StoreError> {
+        // A small blob has one write, and every write is checked too.
         if bytes <= MAX_SMALL_BYTES && !self.inner.space.is_low() {
             return Ok(());
         }
 
-        // This one query costs less than a change of thread.
-        let admitted = self.inner.space.admit(bytes);
+        let space = Arc::clone(&self.inner.space);
+        let admitted = spawn_blocking(move || space.admit(bytes)).await;
+        let admitted = admitted.map_err(|_panicked| StoreError::Interrupted)?;
         if admitted.is_err() {
             self.inner.interrupted.discard_all();
             self.inner.host.iter().for_each(|host| host.cache.request_space());

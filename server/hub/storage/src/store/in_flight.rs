@@ -8,7 +8,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
@@ -43,7 +43,7 @@ pub(super) struct InFlight(Mutex<State>);
 struct State {
     marked: BTreeSet<ContentHash>,
     marker: Option<(PathBuf, File)>,
-    /// Set if the transaction has added blobs. It has those that are not in place yet.
+    /// `Some` once the transaction has added a blob. Holds the small blobs that are not yet renamed.
     unsynced: Option<Vec<WrittenBlob>>,
 }
 
@@ -77,6 +77,11 @@ impl InFlight {
             debug!(%error, "failed to write {}", path.display());
         }
         Ok(())
+    }
+
+    /// Whether the transaction has written a blob that gets its name only at the commit.
+    pub(super) fn has_written(&self, hash: ContentHash) -> bool {
+        self.0.lock().unsynced.iter().flatten().any(|blob| blob.hash == hash)
     }
 
     /// Takes the result of [`BlobStore::add`].
@@ -117,10 +122,14 @@ fn applies(name: &str, commit: i32, boot: &str) -> bool {
 
 impl TransactionObserver for StoreInner {
     /// Makes all uploads of the transaction durable together.
-    fn before_commit(&self) -> Result<(), String> {
+    fn before_commit(&self) -> io::Result<()> {
         let Some(written) = self.in_flight.0.lock().unsynced.take() else { return Ok(()) };
         let hashes: Vec<_> = written.iter().map(|blob| blob.hash).collect();
-        self.blobs.sync(written).map_err(|error| explain(&error))?;
+        self.blobs.sync(written).map_err(|error| {
+            let kind = if error.is_disk_full() { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+            io::Error::new(kind, explain(&error))
+        })?;
+
         for hash in hashes {
             self.bad_blobs.gone(hash);
         }

@@ -1,5 +1,6 @@
 //! The part of the conformance suite that covers what every commit must respect: policies, readers, notes and keys.
 
+use futures_util::future::join_all;
 use grapevine_control::wire::policy::Policy;
 use grapevine_control::wire::record::Asker;
 use grapevine_control::wire::releases::Note;
@@ -12,7 +13,7 @@ use grapevine_storage::store::precondition::Precondition;
 use grapevine_storage::store::readers::{Readers, ReadersError};
 use shared::ids::Version;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, DirectoryBackend};
 use crate::names::name;
 use crate::{create, hash, if_version, new_content, pending, read, user};
 
@@ -218,4 +219,22 @@ pub(crate) async fn check_agrees_with_the_commit(backend: &impl Backend) {
     }
     assert!(matches!(store.check_commit(impossible(), None).await, Err(CommitError::NoMachine)));
     assert!(!backend.has_blob(hash(b"new")));
+}
+
+#[tokio::test]
+async fn small_upload_is_present_for_the_next_change_of_its_commit() {
+    let backend = DirectoryBackend::new();
+    let store = backend.open().await;
+
+    // The later changes are queued while the first one runs, so nearly every round has all of them in one commit.
+    for round in 0..10 {
+        let file = create(&store, "alice", "a", b"first").await;
+        let second = new_content(&store, "a", format!("second {round}").as_bytes()).await;
+        let third = new_content(&store, "a", b"third").await;
+        let changes = [second.into(), third.into(), Content::Version(Version(2))];
+        let outcomes = join_all(changes.map(|content| store.commit(by_id(&file), content))).await;
+
+        let latest = outcomes.into_iter().map(Result::unwrap).next_back().unwrap().file;
+        assert_eq!(read(&store, &latest).await.unwrap(), format!("second {round}").as_bytes());
+    }
 }

@@ -401,7 +401,7 @@ async fn idempotency_key_deduplicates_uploads(backend: &impl Backend) {
 
 async fn aborted_upload_is_cleaned_up(backend: &impl Backend) {
     let store = backend.open().await;
-    store.admit(4).unwrap();
+    store.admit(4).await.unwrap();
     let mut broken_off = store.receive(BYTES_MAX).await.unwrap();
     broken_off.write(Bytes::from(vec![7; 500_000])).await.unwrap();
     assert_eq!(backend.incomplete_uploads(), 1);

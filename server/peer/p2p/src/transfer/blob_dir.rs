@@ -4,7 +4,8 @@
 //! - `CONTENT.layers`: the same, for a blob that shares packs with earlier versions.
 //! - `manifests/CONTENT`: the blob's manifest.
 //! - `partial/MANIFEST`: a download in progress, unless that is in memory.
-//! - `partial/MANIFEST.new`: a download that is being copied, or written from memory.
+//! - `partial/MANIFEST.new`: a download that is being copied.
+//! - `partial/MANIFEST.small`: a download in memory that is being committed.
 //! - `partial/MANIFEST.former`: previous versions to retain. Each line has manifest hash, content hash and size.
 //! - `partial/MANIFEST.layers`: a layered blob that is being committed.
 //! - `partial/MANIFEST.layers-damaged`: a corrupt layered blob, whose intact chunks the download reuses.
@@ -47,6 +48,7 @@ mod commit;
 const PREVIOUS_EXTENSION: &str = "former";
 const LAYERED_EXTENSION: &str = "layers";
 const NEW_EXTENSION: &str = "new";
+const SMALL_EXTENSION: &str = "small";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CompleteBlob {
@@ -99,8 +101,8 @@ impl BlobDir {
             || self.shared_blobs.find(&self.dir, content, size_bytes).is_some()
     }
 
-    /// Whether a blob is small, and has no file to share or to repair. At most 576 are in memory at once: the active
-    /// downloads, the batch that is being committed, and the next one.
+    /// Whether a blob is small, and has no file to share or to repair. The limits on active downloads and
+    /// pending commits keep fewer than 750 in memory.
     pub(super) fn suits_memory(&self, manifest: &Manifest) -> bool {
         let (name, size_bytes) = (manifest.name(), manifest.size_bytes());
         manifest.chunks() <= 1
@@ -342,9 +344,9 @@ impl BlobDir {
                 }
                 // A crash interrupted the preparation of this file.
                 Some(_)
-                    if path
-                        .extension()
-                        .is_some_and(|extension| extension == NEW_EXTENSION || extension == LAYERED_EXTENSION) =>
+                    if [NEW_EXTENSION, SMALL_EXTENSION, LAYERED_EXTENSION]
+                        .iter()
+                        .any(|it| path.extension() == Some(it.as_ref())) =>
                 {
                     remove(&path)?;
                 }

@@ -38,9 +38,12 @@ impl ExportDir {
                 Entry::Vacant(new) => new.insert(Arc::new(self.make_dir(owner)?)),
             };
 
-            let _space = self.reserve(owner, run.iter().map(|(_, size_bytes)| size_bytes).sum())?;
-            for (copy, _) in run {
-                let linked = self.linkable_blob(dir, &copy.content, blobs)?;
+            let linked = run.iter().map(|(copy, _)| self.linkable_blob(dir, &copy.content, blobs));
+            let linked: Vec<_> = linked.collect::<io::Result<_>>()?;
+            let unlinked = run.iter().zip(&linked).filter(|(_, linked)| linked.is_none());
+            let _space = self.reserve(owner, unlinked.map(|((_, size_bytes), _)| size_bytes).sum())?;
+
+            for ((copy, _), linked) in run.iter().zip(linked) {
                 let file = linked.map_or_else(|| unnamed_copy(dir, copy, blobs), Ok)?;
                 staged.push((Arc::clone(dir), file, &copy.path.name));
             }

@@ -43,6 +43,8 @@ pub(super) struct Commits {
     /// Verified blobs held back because the queue is full.
     held_back: Vec<ManifestHash>,
     is_running: bool,
+    /// Until then, no download uses memory, so that a failing disk stops it before it begins.
+    disk_suspect_until: Option<Instant>,
 }
 
 impl Actor {
@@ -261,8 +263,9 @@ impl Actor {
             return;
         }
         let destination = self.destination(name);
+        let is_disk_sound = self.commits.disk_suspect_until.is_none_or(|until| Instant::now() >= until);
         // The releases of a deployment may have the data.
-        if destination.is_none() && self.inventory.blob_dir.suits_memory(&manifest) {
+        if is_disk_sound && destination.is_none() && self.inventory.blob_dir.suits_memory(&manifest) {
             return self.jobs.inline_results.push(JobResult::Prepared(name, Ok(LocalBlob::in_memory(manifest).into())));
         }
 
@@ -329,7 +332,7 @@ impl Actor {
         }
     }
 
-    /// Runs once per turn of the event loop, so that the downloads which that has completed are one batch.
+    /// Runs once per turn of the event loop, so that all downloads completed in that turn form one batch.
     pub(super) fn commit_pending(&mut self) {
         if self.commits.is_running || self.commits.queue.is_empty() {
             return;
@@ -475,6 +478,11 @@ impl Actor {
     /// Suspends a download after a disk error and schedules a retry.
     pub(super) fn disk_failed(&mut self, name: ManifestHash, error: &io::Error) {
         self.cancel_prefetch(name);
+        self.commits.disk_suspect_until = Some(Instant::now() + 2 * DISK_RETRY_DELAY);
+        if self.inventory.partial(name).is_some_and(|blob| blob.file().is_none()) {
+            self.withdraw(name);
+        }
+
         if self.blobs.activity(name).retry_at.is_some() || !self.blobs.is_needed(name) {
             return;
         }

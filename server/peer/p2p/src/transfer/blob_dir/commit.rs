@@ -10,8 +10,9 @@ use grapevine_blob::{manifests, placed, sharing};
 use grapevine_tree::bulk_sync;
 use shared::content::manifest::Manifest;
 use shared::content::scanner::Scanned;
+use tempfile::{NamedTempFile, TempPath};
 
-use crate::transfer::blob_dir::{BlobDir, LAYERED_EXTENSION, NEW_EXTENSION, PREVIOUS_EXTENSION};
+use crate::transfer::blob_dir::{BlobDir, LAYERED_EXTENSION, PREVIOUS_EXTENSION, SMALL_EXTENSION};
 use crate::transfer::blob_file::BlobFile;
 use crate::transfer::local_blob::{Data, LocalBlob};
 use crate::transfer::placed_dir;
@@ -22,7 +23,7 @@ const SYNCFS_THRESHOLD: usize = 8;
 /// A download whose data is in a file, but not yet durable.
 enum Unsynced<'a> {
     Downloaded(&'a BlobFile),
-    FromMemory(File),
+    FromMemory(NamedTempFile),
 }
 
 impl BlobDir {
@@ -40,7 +41,7 @@ impl BlobDir {
         });
         let results = contents.iter().zip(unsynced).map(|(blob, unsynced)| match unsynced? {
             Unsynced::Downloaded(file) => self.commit_download(&blob.manifest, file, are_synced),
-            Unsynced::FromMemory(file) => self.commit_written(&blob.manifest, &file, are_synced),
+            Unsynced::FromMemory(file) => self.commit_written(&blob.manifest, file, are_synced),
         });
         let results: Vec<_> = results.collect();
 
@@ -56,21 +57,22 @@ impl BlobDir {
             Data::Memory(chunk) => chunk.get().map_or(&[][..], Vec::as_slice),
         };
 
-        let path = self.partial_path(blob.manifest.name()).with_extension(NEW_EXTENSION);
+        let path = self.partial_path(blob.manifest.name()).with_extension(SMALL_EXTENSION);
         // The directories may have been deleted.
-        let mut file = File::create(&path).or_else(|_missing| self.create().and_then(|()| File::create(&path)))?;
-        file.write_all(bytes).map(|()| Unsynced::FromMemory(file))
+        let file = File::create(&path).or_else(|_missing| self.create().and_then(|()| File::create(&path)))?;
+        let file = NamedTempFile::from_parts(file, TempPath::try_from_path(path)?);
+        file.as_file().write_all(bytes).map(|()| Unsynced::FromMemory(file))
     }
 
-    fn commit_written(&self, manifest: &Manifest, file: &File, is_synced: bool) -> io::Result<()> {
+    fn commit_written(&self, manifest: &Manifest, mut file: NamedTempFile, is_synced: bool) -> io::Result<()> {
         if !is_synced {
-            file.sync_data()?;
+            file.as_file().sync_data()?;
         }
 
-        let path = self.partial_path(manifest.name());
         self.save_manifest(manifest)?;
-        directory::install_small(&path.with_extension(NEW_EXTENSION), &self.dir, manifest.content())?;
-        remove(&path.with_extension(PREVIOUS_EXTENSION))
+        directory::install_small(file.path(), &self.dir, manifest.content())?;
+        file.disable_cleanup(true);
+        remove(&self.partial_path(manifest.name()).with_extension(PREVIOUS_EXTENSION))
     }
 
     fn commit_download(&self, manifest: &Manifest, file: &BlobFile, is_synced: bool) -> io::Result<()> {
