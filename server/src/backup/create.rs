@@ -195,8 +195,11 @@ impl Run {
     /// Blobs of the `previous` manifest are trusted by their size. Others are verified, because those of an interrupted
     /// run may be incomplete.
     fn has_blob(&self, checksum: Checksum, previous: Option<&BackupManifest>) -> Result<bool, BackupError> {
-        let found =
-            self.backup.root.join(BLOBS_DIR).access(|dir| inspect(dir, checksum.blake3).map_err(io::Error::other));
+        let found = self
+            .backup
+            .root
+            .join(BLOBS_DIR)
+            .access(|dir| inspect(dir, checksum.blake3, None).map_err(io::Error::other));
         if !found.is_ok_and(|found| found.size_bytes == checksum.size_bytes) {
             return Ok(false);
         }

@@ -111,33 +111,13 @@ fn open_with(
     hash: ContentHash,
     open_layered: fn(&Path) -> Result<Blob, OpenError>,
 ) -> Result<Blob, OpenError> {
-    match open_plain(dir, hash) {
-        Err(OpenError::Missing) => open_after_plain(dir, hash, open_layered),
-        opened => opened,
-    }
-}
-
-/// Like [`open`], for a caller that has just found no plain blob.
-pub(crate) fn open_not_plain(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
-    open_after_plain(dir, hash, open_layered)
-}
-
-/// A copy in either form may replace the blob between two steps. It is always added before the other one is removed.
-fn open_after_plain(
-    dir: &Path,
-    hash: ContentHash,
-    open_layered: fn(&Path) -> Result<Blob, OpenError>,
-) -> Result<Blob, OpenError> {
-    let path = layered_path(dir, hash);
-    open_layered(&path).or_else(|first| match open_plain(dir, hash) {
-        Err(OpenError::Missing) if !matches!(first, OpenError::Missing) => open_layered(&path),
-        opened => opened,
-    })
-}
-
-fn open_plain(dir: &Path, hash: ContentHash) -> Result<Blob, OpenError> {
-    let (file, len) = open_file(CWD, &plain_path(dir, hash))?;
-    Ok(Blob::new(Layout::whole(hash.to_string(), len), Arc::new(file), Vec::new()))
+    let attempt = || match open_file(CWD, &plain_path(dir, hash)) {
+        Ok((file, len)) => Ok(Blob::new(Layout::whole(hash.to_string(), len), Arc::new(file), Vec::new())),
+        Err(OpenError::Missing) => open_layered(&layered_path(dir, hash)),
+        Err(error) => Err(error),
+    };
+    // Another copy may have replaced the blob between two steps.
+    attempt().or_else(|_| attempt())
 }
 
 /// Opens the blob at any path, without following a symlink or hanging on a FIFO.
@@ -220,7 +200,7 @@ pub fn link_layers(blob: &Blob, path: &Path) -> io::Result<()> {
 
 /// Renames the blob at `from` into `dir`, in place of any other copy. Durable once `dir` is synced. May leave an entry at
 /// `from`, which the caller removes.
-pub fn install(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
+pub fn install(from: &Path, dir: &Path, hash: ContentHash, size_bytes: u64) -> io::Result<()> {
     let plain = plain_path(dir, hash);
     let layered = layered_path(dir, hash);
     let (target, other) = if is_layered(from) { (&layered, &plain) } else { (&plain, &layered) };
@@ -230,16 +210,11 @@ pub fn install(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
         // Without an atomic exchange, only a plain copy can replace a directory safely.
         return flatten_into(&open_layered(from)?, dir, hash);
     }
-    if exists(other) {
+    if size_bytes > MAX_SMALL_BYTES && exists(other) {
         File::open(dir)?.sync_all()?;
         remove(other)?;
     }
     Ok(())
-}
-
-/// Like [`install`], for a new file with a small blob.
-pub fn install_small(from: &Path, dir: &Path, hash: ContentHash) -> io::Result<()> {
-    fs::rename(from, plain_path(dir, hash))
 }
 
 /// Returns a placed file of the blob at `path` that has been edited or deleted.
@@ -260,7 +235,11 @@ pub fn flatten_into(blob: &Blob, dir: &Path, hash: ContentHash) -> io::Result<()
         return Err(io::Error::other(format!("{} has been modified", changed.path().display())));
     }
     // A blob that was deleted during the copy must not return.
-    if exists(&path(dir, hash)) { install(copy.path(), dir, hash) } else { Err(OpenError::Missing.into()) }
+    if exists(&path(dir, hash)) {
+        install(copy.path(), dir, hash, blob.size_bytes())
+    } else {
+        Err(OpenError::Missing.into())
+    }
 }
 
 /// Removes a file or a layered blob, if it exists, and the placed files that it owns.

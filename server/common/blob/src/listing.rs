@@ -24,16 +24,11 @@ pub struct Inspected {
     pub packs: Vec<Pack>,
 }
 
-/// Looks for a blob in `dir` without reading its data.
+/// Looks for a blob in `dir` without reading its data. A blob that is expected to be small takes one lookup.
 ///
 /// # Errors
 /// Returns [`BlobError::Bad`] if the blob is missing or incomplete, or an I/O error.
-pub fn inspect(dir: &Path, hash: ContentHash) -> Result<Inspected, BlobError> {
-    inspect_expecting(dir, hash, u64::MAX)
-}
-
-/// Like [`inspect`], but takes one lookup for a blob whose expected size is small.
-pub fn inspect_expecting(dir: &Path, hash: ContentHash, size_bytes: u64) -> Result<Inspected, BlobError> {
+pub fn inspect(dir: &Path, hash: ContentHash, expected_bytes: Option<u64>) -> Result<Inspected, BlobError> {
     let failed = BlobError::io("inspect a blob");
     match fs::symlink_metadata(directory::plain_path(dir, hash)) {
         Ok(found) if found.is_file() => {
@@ -41,11 +36,11 @@ pub fn inspect_expecting(dir: &Path, hash: ContentHash, size_bytes: u64) -> Resu
         }
         Ok(_) => Err(BlobError::Bad(BlobFault::NotAFile)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if size_bytes <= directory::MAX_SMALL_BYTES {
+            if expected_bytes.is_some_and(|bytes| bytes <= directory::MAX_SMALL_BYTES) {
                 return Err(BlobError::Bad(BlobFault::Missing));
             }
 
-            let blob = directory::open_not_plain(dir, hash)?;
+            let blob = directory::open(dir, hash)?;
             let inode = Inode::of(&blob.metadata().map_err(failed)?);
             let placed = blob.placed().iter().map(|placed| placed.record());
             let placed = placed.map(|file| Pack { name: format!("inode {}", file.inode), data_bytes: file.size_bytes });

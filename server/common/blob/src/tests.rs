@@ -41,7 +41,7 @@ fn store_both(dir: &Path, old: &[u8]) -> Vec<u8> {
     let staged = dir.join("new.layers");
     fs::create_dir(&staged).unwrap();
     directory::link_layers(&blob, &staged).unwrap();
-    directory::install(&staged, dir, hash(&new)).unwrap();
+    directory::install(&staged, dir, hash(&new), new.len() as u64).unwrap();
     directory::remove(&staged).unwrap();
     new
 }

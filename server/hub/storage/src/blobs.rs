@@ -26,9 +26,7 @@ use std::sync::Arc;
 use grapevine_base::paths::is_free;
 use grapevine_blob::damage::BlobFault;
 use grapevine_blob::error::BlobError;
-use grapevine_blob::listing::{
-    entries, hashes_in, inspect, inspect_expecting, move_non_directory, move_to, set_aside, size_at,
-};
+use grapevine_blob::listing::{entries, hashes_in, inspect, move_non_directory, move_to, set_aside, size_at};
 use grapevine_blob::{Blob, directory, manifests};
 use shared::ids::ContentHash;
 use tempfile::NamedTempFile;
@@ -56,6 +54,7 @@ pub struct BlobStore {
 pub(crate) struct WrittenBlob {
     file: NamedTempFile,
     pub(crate) hash: ContentHash,
+    size_bytes: u64,
 }
 
 /// Number and total size of the unreferenced blobs in `lost`.
@@ -116,8 +115,8 @@ impl BlobStore {
     pub(crate) fn sync(&self, written: Vec<WrittenBlob>) -> Result<(), BlobError> {
         // No `syncfs`, which would make every commit wait for other programs' data.
         written.iter().try_for_each(|blob| blob.file.as_file().sync_all()).map_err(BlobError::io("sync a blob"))?;
-        for WrittenBlob { mut file, hash } in written {
-            directory::install_small(file.path(), &self.dir, hash).map_err(BlobError::io(INSTALL))?;
+        for WrittenBlob { mut file, hash, size_bytes } in written {
+            directory::install(file.path(), &self.dir, hash, size_bytes).map_err(BlobError::io(INSTALL))?;
             file.disable_cleanup(true);
         }
         sync_dir(&self.dir)
@@ -149,12 +148,12 @@ impl BlobStore {
                 file.write_all(&bytes).map_err(BlobError::io("write a blob"))?;
                 // One commit of the file system's journal then covers the whole batch.
                 grapevine_lease::start_writeback(file.as_file());
-                Ok(Some(WrittenBlob { file, hash }))
+                Ok(Some(WrittenBlob { file, hash, size_bytes }))
             }
             // Dropping it deletes whatever remains under the temporary name.
-            Data::Synced(temporary) => {
-                directory::install(temporary.path(), &self.dir, hash).map(|()| None).map_err(BlobError::io(INSTALL))
-            }
+            Data::Synced(temporary) => directory::install(temporary.path(), &self.dir, hash, size_bytes)
+                .map(|()| None)
+                .map_err(BlobError::io(INSTALL)),
         }
     }
 
@@ -183,7 +182,7 @@ impl BlobStore {
 
     /// Checks a blob's existence, file type and size without reading it. Performs blocking I/O.
     pub(crate) fn fault(&self, hash: ContentHash, size_bytes: u64) -> Option<BlobFault> {
-        match inspect_expecting(&self.dir, hash, size_bytes) {
+        match inspect(&self.dir, hash, Some(size_bytes)) {
             Ok(found) if found.size_bytes == size_bytes => None,
             Ok(found) => Some(BlobFault::Length { found: found.size_bytes, expected: size_bytes }),
             Err(BlobError::Bad(fault)) => Some(fault),
@@ -198,7 +197,9 @@ impl BlobStore {
             BlobFault::Missing | BlobFault::Length { .. } | BlobFault::NotAFile => {
                 self.fault(hash, size_bytes).is_some()
             }
-            BlobFault::Bytes { read } => inspect(&self.dir, hash).map_or(true, |found| found.inode == read),
+            BlobFault::Bytes { read } => {
+                inspect(&self.dir, hash, Some(size_bytes)).map_or(true, |found| found.inode == read)
+            }
         }
     }
 
@@ -243,7 +244,7 @@ impl BlobStore {
     pub fn find_again(&self, hash: ContentHash) -> bool {
         let lost = self.dir.join(LOST_DIR);
         let from = directory::path(&lost, hash);
-        let can_restore = inspect(&lost, hash).is_ok() && is_free(&self.path(hash));
+        let can_restore = inspect(&lost, hash, None).is_ok() && is_free(&self.path(hash));
         can_restore && try_rename(&from, &self.dir.join(from.file_name().unwrap_or_default()))
     }
 

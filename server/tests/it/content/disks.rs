@@ -44,7 +44,7 @@ mod slow {
         let peer = Node::join(&[fleet.origin_port().await], &[]);
         peer.wait_for_file(&fleet.upload("before", b"before").await, b"before");
         let partial = peer.dir().join("contents/partial");
-        fs::remove_dir_all(&partial).unwrap();
+        fs::remove_dir(&partial).unwrap();
         fs::write(&partial, "").unwrap();
 
         let mut files = Vec::new();

@@ -46,8 +46,11 @@ impl StoreInner {
         hash: ContentHash,
         size_bytes: u64,
     ) -> Result<Option<BlobFault>, DbError> {
+        if self.in_flight.has_written(hash) {
+            return Ok(None);
+        }
         if self.host.is_none() {
-            return Ok(self.blobs.fault(hash, size_bytes).filter(|_| !self.in_flight.has_written(hash)));
+            return Ok(self.blobs.fault(hash, size_bytes));
         }
         let exists: bool =
             connection.scalar("SELECT EXISTS (SELECT FROM objects WHERE content = ?1)", &[&hash.to_string()])?;

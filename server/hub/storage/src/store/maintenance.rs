@@ -68,7 +68,7 @@ impl Store {
         };
         let inner = Arc::clone(&self.inner);
         let record = move |connection: &Connection| -> Result<(), StoreError> {
-            let is_own = inspect(inner.blobs.dir(), content).is_ok_and(|found| found.inode == read);
+            let is_own = inspect(inner.blobs.dir(), content, None).is_ok_and(|found| found.inode == read);
             if is_own && metadata::is_used(connection, content)? {
                 let files = metadata::files_with(connection, content)?.join(", ");
                 inner

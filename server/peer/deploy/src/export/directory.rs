@@ -72,7 +72,10 @@ impl ExportDir {
         let verified = recorded.record.as_ref().and_then(|record| record.fingerprint.as_ref());
         let mut fingerprint_of = self.fingerprints();
         for path in recorded.paths().chain(target) {
-            let Some(fingerprint) = fingerprint_of(path).filter(|_| !observed.contains_key(path)) else { continue };
+            if observed.contains_key(path) {
+                continue;
+            }
+            let Some(fingerprint) = fingerprint_of(path) else { continue };
             let content = match recorded.copy() {
                 Some(copy) if copy.path == *path && verified == Some(&fingerprint) => Some(copy.content.clone()),
                 _ => hash_at(&self.root.dir, &path.to_string()).map_err(|error| self.locate(path, &error))?,

@@ -509,7 +509,7 @@ impl Actor {
     fn store(&mut self, seq: JournalSeq, record: Record) {
         // If only the signature is new, the transfer task just confirms the blob, which the exporter may be waiting for.
         if let Some(transfer) = self.context.transfer.as_ref().filter(|_| has_content(&record.update)) {
-            transfer.news().add_to_batch(&record.update);
+            transfer.news().changed(&record.update);
         }
         if self.journal.is_some() {
             self.changes.push((seq, record));

@@ -24,7 +24,7 @@ use grapevine_base::paths::free_name;
 use grapevine_blob::damage::Inode;
 use grapevine_blob::directory::{self, PARTIAL_DIR, remove};
 use grapevine_blob::error::BlobError;
-use grapevine_blob::listing::{Inspected, hashes_in, inspect_expecting};
+use grapevine_blob::listing::{Inspected, hashes_in, inspect};
 use grapevine_blob::manifests;
 use grapevine_blob::{Blob, sharing};
 use grapevine_deploy::deploy::destination::Destination;
@@ -85,8 +85,7 @@ impl BlobDir {
 
     /// Returns the inode of a complete blob if its file exists and has the expected size.
     pub(super) fn find(&self, content: ContentHash, size_bytes: u64) -> Option<Inode> {
-        let found =
-            inspect_expecting(&self.dir, content, size_bytes).ok().filter(|found| found.size_bytes == size_bytes);
+        let found = inspect(&self.dir, content, Some(size_bytes)).ok().filter(|found| found.size_bytes == size_bytes);
         let inode = found.as_ref().map(|found| found.inode);
         match found.filter(|found| !found.packs.is_empty()) {
             Some(found) => self.layered.lock().insert(content, found),
@@ -104,7 +103,8 @@ impl BlobDir {
     /// Whether a blob is small, and has no file to share or to repair. The limits on active downloads and
     /// pending commits keep fewer than 750 in memory.
     pub(super) fn suits_memory(&self, manifest: &Manifest) -> bool {
-        let (name, size_bytes) = (manifest.name(), manifest.size_bytes());
+        let name = manifest.name();
+        let size_bytes = manifest.size_bytes();
         manifest.chunks() <= 1
             && size_bytes <= directory::MAX_SMALL_BYTES
             && !self.is_local(name, manifest.content(), size_bytes)

@@ -29,7 +29,7 @@ impl DamageReports {
     /// Reports a corrupt file to each directory that links to it. Blocking.
     pub(super) fn report(&self, content: ContentHash, inode: Inode) {
         for dir in self.dirs() {
-            if inspect(&dir, content).is_ok_and(|found| found.inode == inode)
+            if inspect(&dir, content, None).is_ok_and(|found| found.inode == inode)
                 && let Some(reports) = self.0.lock().get_mut(&dir).filter(|reports| reports.len() < MAX_REPORTS)
             {
                 reports.insert(content, inode);

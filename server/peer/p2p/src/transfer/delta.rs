@@ -24,9 +24,10 @@ pub(super) fn share_packs(
     previous: &[Arc<LocalBlob>],
     borrows: bool,
 ) -> io::Result<Blob> {
-    let Some((base_manifest, base)) = base(manifest, previous).filter(|_| chunks.count() < manifest.chunks()) else {
+    if chunks.count() >= manifest.chunks() {
         return Blob::plain(file);
-    };
+    }
+    let Some((base_manifest, base)) = base(manifest, previous) else { return Blob::plain(file) };
     let matches = Matches::between(manifest, base_manifest);
     let mut blob = sharing::layer(file, &base, &matches)?;
     if borrows {

@@ -51,17 +51,12 @@ pub(super) struct PendingChanges {
 }
 
 impl Mailbox {
-    /// Posts a new version of a file.
+    /// Posts a new version of a file. The transfer actor may not notice it before [`Self::end_batch`].
     pub(crate) fn changed(&self, update: &Arc<FileUpdate>) {
-        self.add_to_batch(update);
-        self.notify.notify_one();
-    }
-
-    /// Like [`Self::changed`], but the transfer actor may not notice before [`Self::end_batch`].
-    pub(crate) fn add_to_batch(&self, update: &Arc<FileUpdate>) {
         self.pending.lock().files.insert(update.file.clone(), Arc::clone(update));
     }
 
+    /// The gossip actor calls this before it waits for anything.
     pub(crate) fn end_batch(&self) {
         if !self.pending.lock().files.is_empty() {
             self.notify.notify_one();

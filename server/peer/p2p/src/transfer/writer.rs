@@ -195,7 +195,8 @@ impl Writer {
                 continue;
             }
             self.flush().await?;
-            let Some(file) = blob.on_disk().filter(|_| source.verified.is_none()) else {
+            let file = if source.verified.is_some() { None } else { blob.on_disk() };
+            let Some(file) = file else {
                 self.send_unbuffered(&source.read(offset, len_bytes)?).await?;
                 continue;
             };

@@ -210,7 +210,7 @@ impl Cache {
         manifests::save(self.blobs.dir(), hash, blob.size_bytes(), manifest)
             .map_err(BlobError::io("save a manifest"))?;
         let installed = Temporary::complete(&blob, path, |_file| Ok(()))
-            .and_then(|temporary| directory::install(temporary.path(), self.blobs.dir(), hash));
+            .and_then(|temporary| directory::install(temporary.path(), self.blobs.dir(), hash, blob.size_bytes()));
         installed.map_err(BlobError::io("rename a blob into place"))
     }
 }

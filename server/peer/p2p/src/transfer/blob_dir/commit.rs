@@ -70,7 +70,7 @@ impl BlobDir {
         }
 
         self.save_manifest(manifest)?;
-        directory::install_small(file.path(), &self.dir, manifest.content())?;
+        directory::install(file.path(), &self.dir, manifest.content(), manifest.size_bytes())?;
         file.disable_cleanup(true);
         remove(&self.partial_path(manifest.name()).with_extension(PREVIOUS_EXTENSION))
     }
@@ -98,7 +98,12 @@ impl BlobDir {
             fs::rename(&link, layers.join(placed::LINK_NAME)).inspect_err(|error| file.note_failure(error))?;
             File::open(&layers)?.sync_all()?;
         }
-        directory::install(if is_layered { &layers } else { &path }, &self.dir, manifest.content())?;
+        directory::install(
+            if is_layered { &layers } else { &path },
+            &self.dir,
+            manifest.content(),
+            manifest.size_bytes(),
+        )?;
         if is_layered {
             remove(&layers)?;
             self.find(manifest.content(), manifest.size_bytes());
