@@ -44,12 +44,9 @@ pub fn progress(operation: &Operation) -> String {
     }
 
     let service = service.as_deref().unwrap_or_default();
-    let groups = [("failed on", failed), ("restarting", active), ("waiting for the return of", absent)];
-    join(
-        format!("{service}: restarted on {done} of {}", counted((*total).into(), "machine")),
-        &groups,
-        obstacle(operation),
-    )
+    let failure = if failed.is_empty() { String::new() } else { format!("; {}", operation.failure()) };
+    let lead = format!("{service}: restarted on {done} of {}{failure}", counted((*total).into(), "machine"));
+    join(lead, &[("restarting", active), ("waiting for the return of", absent)], obstacle(operation))
 }
 
 fn drain_progress(operation: &Operation, machine: &str) -> String {

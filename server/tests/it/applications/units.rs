@@ -194,8 +194,12 @@ mod slow {
             shop.workspace.run("status code --version 1 --wait 1m");
 
             shop.workspace.write("systemd/denied-shop.service", "");
-            let report = printed(shop.workspace.expect(1, "restart shop --wait 1m"));
-            assert!(report.contains("install.sh --allow-unit shop") && !report.contains("timed out"), "{report}");
+            let outcome = shop.workspace.expect(1, "restart shop --wait 1m");
+
+            // The table of machines follows. It has no error while the peer is trying again.
+            let result = outcome.stdout.lines().next().unwrap();
+            assert!(result.contains("install.sh --allow-unit shop"), "{outcome:#?}");
+            assert!(!outcome.stderr.contains("timed out"), "{outcome:#?}");
         }
     }
 

@@ -86,7 +86,8 @@ impl Operation {
         }
     }
 
-    fn failure(&self) -> String {
+    /// Returns a phrase such as `failed on web-2: the unit has crashed`.
+    pub fn failure(&self) -> String {
         let failed = group("failed on", &self.failed).unwrap_or_else(|| "failed".to_owned());
         joined([Some(failed), self.reason.as_deref().map(|reason| first_line(reason).to_owned())], ": ")
     }
