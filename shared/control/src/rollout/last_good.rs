@@ -1,5 +1,7 @@
 //! Decides which version a rollback returns to by default, and what speaks against the others.
 
+use std::collections::HashMap;
+
 use shared::format::{counted, printable};
 
 use crate::wire::deploy_status::VersionOut;
@@ -29,14 +31,23 @@ pub fn judge(history: &mut [VersionOut], circumstances: impl Fn(&VersionOut) -> 
     // Versions from before any machine reported count as good.
     let first_reported = history.iter().rfind(has_results).map_or(u64::MAX, |it| it.file.version);
     let exposed_until = history.iter().filter_map(|it| it.note.exposed_until).max().unwrap_or(0);
+
+    let mut retained: HashMap<_, Vec<_>> = HashMap::new();
+    let mut aborted: HashMap<_, Vec<_>> = HashMap::new();
+    for version in history.iter() {
+        if !version.file.pruned {
+            retained.entry(&version.file.content_hash).or_default().push(version);
+        }
+        for rollout in &version.aborted {
+            aborted.entry(&rollout.content_hash).or_default().push((version.file.version, rollout));
+        }
+    }
+
     let object = |version: &VersionOut| {
         let number = version.file.version;
         let content = &version.file.content_hash;
-        let same = || {
-            history
-                .iter()
-                .filter(|it| it.file.version == number || (it.file.content_hash == *content && !it.file.pruned))
-        };
+        let alone = [version];
+        let same = || retained.get(content).map_or(&alone[..], Vec::as_slice).iter().copied();
         if same().any(|it| it.file.version <= exposed_until) {
             return Some("was published before the readers were narrowed, so excluded machines may have it".to_owned());
         }
@@ -51,9 +62,8 @@ pub fn judge(history: &mut [VersionOut], circumstances: impl Fn(&VersionOut) -> 
             return Some(format!("was rolled back by v{rollback}"));
         }
 
-        let later = history.iter().filter(|it| it.file.version >= judged.file.version);
-        let mut aborted = later.flat_map(|it| &it.aborted).filter(|rollout| rollout.content_hash == *content);
-        if let Some(reason) = aborted.find_map(|rollout| rollout.reason.as_deref()) {
+        let mut later = aborted.get(content).into_iter().flatten().filter(|(base, _)| *base >= judged.file.version);
+        if let Some(reason) = later.find_map(|(_, rollout)| rollout.reason.as_deref()) {
             return Some(format!("has the content of a rollout that was aborted: {}", printable(reason)));
         }
         let was_live = judged.outcome.is_some_and(|outcome| outcome.good() > 0) || number < first_reported;
