@@ -6,9 +6,8 @@ use std::str::FromStr;
 use shared::ids::UserId;
 use shared::wire::status::NameKey;
 use shared::wire::update::{FileUpdate, MAX_NAME_BYTES};
-use unicode_normalization::UnicodeNormalization as _;
 
-use crate::unicode::nfc;
+use crate::unicode::{nfc, nfd};
 
 /// Bidirectional control characters (Unicode Standard Annex 9, section 2), which can disguise a file's extension.
 /// Right-to-left scripts do not need them.
@@ -52,7 +51,7 @@ impl Name {
 
     /// Returns the form in which `POST /files` may have stored the name, for example from macOS.
     pub fn decomposed(&self) -> String {
-        self.0.nfd().collect()
+        nfd(&self.0)
     }
 
     pub fn last_segment(&self) -> &str {

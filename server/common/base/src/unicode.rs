@@ -9,6 +9,11 @@ pub fn nfc(text: &str) -> Cow<'_, str> {
     if text.is_ascii() || is_nfc(text) { text.into() } else { text.nfc().collect() }
 }
 
+/// Returns `text` in decomposed form.
+pub fn nfd(text: &str) -> String {
+    text.nfd().collect()
+}
+
 /// Returns a lower-case search key that ignores case and normalisation form, but not accents.
 pub fn fold(text: &str) -> String {
     if text.is_ascii() {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use grapevine_base::paths::with_suffix;
-use grapevine_base::unicode::{fold, nfc, sort_key};
+use grapevine_base::unicode::{fold, sort_key};
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use rusqlite::config::DbConfig;
 use rusqlite::functions::FunctionFlags;
@@ -109,7 +109,6 @@ fn open_uri(uri: &str, flags: OpenFlags, access: Access) -> rusqlite::Result<Con
     connection.set_prepared_statement_cache_capacity(STATEMENT_CACHE_SIZE);
     add_text_function(&connection, "fold", fold)?;
     add_text_function(&connection, "sort_key", sort_key)?;
-    add_text_function(&connection, "nfc", |text| nfc(text).into_owned())?;
     Ok(connection)
 }
 

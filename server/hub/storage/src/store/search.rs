@@ -1,7 +1,7 @@
 //! SQL queries that list files and look them up by name.
 
 use grapevine_base::names::QualifiedName;
-use grapevine_base::unicode::{fold, nfc};
+use grapevine_base::unicode::{fold, nfc, nfd};
 use grapevine_sqlite::DbError;
 use shared::hybrid_clock::Stamp;
 use shared::ids::{FileId, UserId, Version};
@@ -95,7 +95,8 @@ pub(super) fn names(
     sql.all(sql.pick(sqlite, postgres), params![owner.as_str(), first, after, end, limit], record)
 }
 
-/// Like [`list`], but `user` and the exact `name` are optional filters, which scan the catalogue.
+/// Lists the files of all owners, or those visible to `user`, in the order of [`list`]. `name` must match in one of the
+/// forms by which [`named`] resolves it, or as it is spelled.
 pub(super) fn list_matching(
     sql: &dyn Sql,
     user: Option<&UserId>,
@@ -103,16 +104,20 @@ pub(super) fn list_matching(
     after: Option<&FileId>,
     limit: u32,
 ) -> Result<Vec<FileRecord>, DbError> {
-    let select = format!(
-        "{} AND v.version = f.version
-         WHERE f.deleted = 0 AND f.id < ?1 AND v.file < ?1 AND (CAST(?2 AS text) IS NULL OR {}(v.name) = ?2)
-           AND (CAST(?3 AS text) IS NULL OR f.owner = ?3 OR f.id IN (SELECT file FROM shares WHERE target = ?3))
-         ORDER BY f.id DESC LIMIT ?4",
-        select_versions!(""),
-        sql.pick("nfc", "normalize")
+    let visible = select_versions!(
+        "AND v.version = f.version WHERE f.deleted = 0
+           AND (CAST(?1 AS text) IS NULL OR f.owner = ?1 OR f.id IN (SELECT file FROM shares WHERE target = ?1))"
     );
-    let (user, after) = (user.map(UserId::as_str), after.map_or(AFTER_ALL_IDS, FileId::as_str));
-    sql.all(&select, params![after, name.map(nfc), user, limit], record)
+    let user = user.map(UserId::as_str);
+    let after = after.map_or(AFTER_ALL_IDS, FileId::as_str);
+    let Some(name) = name else {
+        let select = format!("{visible} AND f.id < ?2 AND v.file < ?2 ORDER BY f.id DESC LIMIT ?3");
+        return sql.all(&select, params![user, after, limit], record);
+    };
+
+    // The empty suffixes keep the planner from scanning the files in order instead of using the name index.
+    let select = format!("{visible} AND f.id || '' < ?2 AND v.name IN (?4, ?5, ?6) ORDER BY f.id || '' DESC LIMIT ?3");
+    sql.all(&select, params![user, after, limit, name, nfc(name), nfd(name)], record)
 }
 
 /// Searches the files visible to `user` for names containing `name`. Results start after the cursor file `after`, which

@@ -69,8 +69,8 @@ impl Store {
         Ok(self.db.read(read).await?)
     }
 
-    /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match exactly,
-    /// apart from its Unicode normalisation form.
+    /// Returns the latest versions of up to `limit` files older than `after`, newest first. `name` must match as it is
+    /// spelled, or in its composed or decomposed form.
     pub async fn list_in(
         &self,
         scope: FileScope,

@@ -92,6 +92,8 @@ pub(crate) async fn status_queries_see_every_owner(backend: &impl Backend) {
     assert_eq!(list(FileScope::All, None).await, ["b", "e\u{301}"]);
     assert_eq!(list(FileScope::All, Some("é")).await, ["e\u{301}"]);
     assert_eq!(list(FileScope::User(user("bob")), None).await, ["b"]);
+    assert_eq!(list(FileScope::User(user("bob")), Some("é")).await, [""; 0]);
+    assert_eq!(store.list_in(FileScope::All, Some("b".to_owned()), Some(other.id.clone()), 9).await.unwrap(), []);
     let both = [own.id.clone(), other.id.clone()];
     assert_eq!(store.visible_of(both.clone().into(), user("bob")).await.unwrap(), [other.id.clone()].into());
     assert_eq!(store.latest_versions(&both).await.unwrap(), both.clone().map(|file| (file, Version(1))).into());
