@@ -3,7 +3,7 @@
 //! Lists and braces expand to plain `glob` patterns. `globset` supports braces, but its `?` and `[äö]` match bytes
 //! instead of characters.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use glob::Pattern;
 use shared::wire::status::{MAX_ITEMS, MAX_TEXT_BYTES};
@@ -15,7 +15,8 @@ const MAX_EXPANSIONS: usize = 1024;
 /// Selects the names that match any of its patterns, in composed or decomposed Unicode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameFilter {
-    patterns: BTreeSet<Pattern>,
+    /// Each has its text before the first wildcard, which rules out most names far sooner than the pattern does.
+    patterns: BTreeMap<Pattern, String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -56,11 +57,12 @@ impl NameFilter {
     }
 
     pub fn patterns(&self) -> impl Iterator<Item = &Pattern> {
-        self.patterns.iter()
+        self.patterns.keys()
     }
 
     pub fn matches(&self, name: &str) -> bool {
-        let matches = |name: &str| self.patterns().any(|pattern| pattern.matches(name));
+        let matches =
+            |name: &str| self.patterns.iter().any(|(pattern, start)| name.starts_with(start) && pattern.matches(name));
         matches(name) || composed(name).is_some_and(|name| matches(&name))
     }
 
@@ -73,10 +75,13 @@ impl NameFilter {
 
 impl FromIterator<Pattern> for NameFilter {
     fn from_iter<I: IntoIterator<Item = Pattern>>(given: I) -> Self {
-        let mut patterns = BTreeSet::new();
-        for pattern in given {
-            patterns.extend(composed(pattern.as_str()).and_then(|text| Pattern::new(&text).ok()));
-            patterns.insert(pattern);
+        let mut patterns = BTreeMap::new();
+        for given in given {
+            let composed = composed(given.as_str()).and_then(|text| Pattern::new(&text).ok());
+            for pattern in composed.into_iter().chain([given]) {
+                let start = pattern.as_str().split(['*', '?', '[']).next().unwrap_or_default().to_owned();
+                patterns.insert(pattern, start);
+            }
         }
         Self { patterns }
     }
@@ -101,7 +106,7 @@ pub fn mistake(pattern: &str) -> Option<&'static str> {
 
 /// Returns the NFC form of `text` if it differs.
 fn composed(text: &str) -> Option<String> {
-    (!is_nfc(text)).then(|| text.nfc().collect())
+    (!text.is_ascii() && !is_nfc(text)).then(|| text.nfc().collect())
 }
 
 /// Expands commas and braces outside character classes. An unclosed brace leaves the text unexpanded.

@@ -60,9 +60,9 @@ impl Grants {
         }
 
         let name = format!("{owner}/{name}");
-        let matching = || self.filters.iter().filter(|(_, filter)| filter.matches(&name));
-        let highest = matching().map(|(right, _)| *right).max();
-        let spelled_out = matching().filter(|(_, filter)| filter.spells_out(&name)).map(|(right, _)| *right).max();
+        let matching: Vec<_> = self.filters.iter().filter(|(_, filter)| filter.matches(&name)).collect();
+        let highest = matching.iter().map(|(right, _)| *right).max();
+        let spelled_out = matching.iter().filter(|(_, filter)| filter.spells_out(&name)).map(|(right, _)| *right).max();
         if highest > spelled_out && is_configuration() { spelled_out } else { highest }
     }
 }
