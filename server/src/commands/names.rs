@@ -17,7 +17,6 @@ use grapevine_control::wire::releases::{DiffOut, DryRunReport, PromoteIn};
 use grapevine_tree::pack::ScanOptions;
 use shared::format::printable;
 use shared::wire::accounts::UserRole;
-use shared::wire::identity::IdentityOut;
 use shared::wire::labels::Labels;
 use tracing::warn;
 
@@ -147,22 +146,23 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     let session = session(&common)?;
     let deployed = session.deployed(all).await?;
     let prefix = prefix.as_deref();
+    if !all && common.json {
+        let files = session.list(prefix).await?;
+        let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();
+        return Ok(print::json(&listed, &mut out)?);
+    }
+
     // A viewer and a user with grants work with other people's artifacts. The JSON of those has other fields, so a script
     // must ask for it.
-    let is_about_others = |me: IdentityOut| me.role == UserRole::Viewer || !me.grants.is_empty();
-    if !all && (common.json || !is_about_others(session.client.me().await?)) {
-        match session.list(prefix).await {
-            Ok(files) if common.json => {
-                let listed: Vec<_> = files.iter().map(|file| deployed.file(file)).collect();
-                return Ok(print::json(&listed, &mut out)?);
-            }
+    let me = session.client.me().await?;
+    if !all && me.role != UserRole::Viewer && me.grants.is_empty() {
+        match session.list_own(&me, prefix).await {
             Ok(files) => {
-                let files = session.with_duplicates(files, prefix).await?;
                 print::own_names(&files, &deployed, &mut out).and_then(|()| out.flush())?;
                 remark(deployed.exceptions(files.iter().map(|file| file.id.as_str())));
                 return Ok(());
             }
-            Err(error) if !common.json && session.client.lacks_user(&error).await => {}
+            Err(error) if session.client.lacks_user(&error).await => {}
             Err(error) => return Err(error.into()),
         }
     }

@@ -1,6 +1,6 @@
 //! `history`, `diff` and `ls --all`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use futures_util::TryStreamExt as _;
@@ -11,7 +11,9 @@ use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::DiffOut;
 use shared::format::printable;
+use shared::ids::UserId;
 use shared::wire::directory::MEDIA_TYPE;
+use shared::wire::identity::IdentityOut;
 use shared::wire::rest::FileOut;
 use tracing::warn;
 
@@ -55,19 +57,18 @@ impl Session {
         Ok(files)
     }
 
-    /// Adds, after each of the files that `names` refer to, the owner's newer files with the same name.
-    pub async fn with_duplicates(
-        &self,
-        names: Vec<FileOut>,
-        prefix: Option<&str>,
-    ) -> Result<Vec<FileOut>, ClientError> {
-        let all: Vec<_> = self.client.files(prefix).try_collect().await?;
-        let key = |file: &FileOut| (file.owner_id.clone(), nfc(&file.filename).into_owned());
-        let mut by_name: HashMap<_, Vec<_>> = HashMap::new();
-        for file in all.into_iter().rev() {
-            by_name.entry(key(&file)).or_default().push(file);
-        }
-        Ok(names.into_iter().flat_map(|file| by_name.remove(&key(&file)).unwrap_or_else(|| vec![file])).collect())
+    /// Returns the user's files whose names begin with `prefix`, sorted by name. Of several files with one name, the oldest
+    /// is first.
+    pub async fn list_own(&self, me: &IdentityOut, prefix: Option<&str>) -> Result<Vec<FileOut>, ClientError> {
+        let owner = self.client.user().map(UserId::as_str).or(me.user.as_deref());
+
+        // The server searches for a substring, and includes shared files.
+        let mut files: Vec<_> = self.client.files(prefix).try_collect().await?;
+        let prefix = nfc(prefix.unwrap_or_default());
+        files.retain(|file| owner == Some(&file.owner_id) && nfc(&file.filename).starts_with(&*prefix));
+
+        files.sort_by_cached_key(|file| (nfc(&file.filename).into_owned(), file.id.clone()));
+        Ok(files)
     }
 
     pub async fn diff(&self, name: &Name, from: Option<u64>, to: Option<u64>) -> Result<DiffOut, PublishError> {
