@@ -273,8 +273,11 @@ impl Authenticator {
         self.verify_token(cookies::token(&parts.headers).ok_or(refusal)?, self.address(parts))
     }
 
-    /// Authenticates a request. Returns `None` if neither accounts nor proxy authentication are configured.
-    fn identify(&self, parts: &mut Parts) -> Result<Option<Actor>, ApiError> {
+    /// Authenticates a request to a server that [`Self::requires_auth`].
+    fn identify(&self, parts: &mut Parts) -> Result<Actor, ApiError> {
+        // Unreadable accounts must not look like a missing token.
+        let accounts = self.accounts.now()?.unwrap_or_default();
+
         // A bearer token takes precedence over the proxy header because it may be read-only.
         if let Some(user) = self.proxies.user(parts)?
             && bearer(&parts.headers)?.is_none()
@@ -284,18 +287,15 @@ impl Authenticator {
                 error => error.into(),
             })?;
             // The proxy may use that header for its own purposes.
-            let accounts = self.accounts.now()?.unwrap_or_default();
             let named = requested_user(parts).ok().flatten();
             let is_known = |user: &UserId| accounts.users.contains_key(user) || accounts.removed.contains(user);
             let acts_for = named.filter(|user| *user != identity.user && is_known(user));
-            return Ok(Some(Actor { identity, acts_for }));
+            return Ok(Actor { identity, acts_for });
         }
-        if self.accounts.now()?.is_none() && !self.proxies.authenticates_users() {
-            return Ok(None);
-        }
+
         let identity = self.verify_credentials(parts)?;
         let acts_for = requested_user(parts)?.filter(|user| *user != identity.user);
-        Ok(Some(Actor { identity, acts_for }))
+        Ok(Actor { identity, acts_for })
     }
 
     /// Writes a mutating or denied request to the audit log.
@@ -310,6 +310,10 @@ impl Authenticator {
 pub(crate) async fn check(State(authenticator): State<Authenticator>, request: Request, next: Next) -> Response<Body> {
     let (mut parts, body) = request.into_parts();
     let path = parts.extensions.get::<MatchedPath>().map(|path| path.as_str().to_owned());
+    if path.as_deref().is_some_and(is_open_to_all) {
+        return next.run(Request::from_parts(parts, body)).await;
+    }
+
     // Unmatched paths yield 404 and need no permission.
     let permission = path.as_ref().map_or(Permission::Public, |path| Permission::required_for(path, &parts.method));
     let needs_accounts =
@@ -321,28 +325,26 @@ pub(crate) async fn check(State(authenticator): State<Authenticator>, request: R
     {
         return ApiError::from(error).into_response();
     }
-    if !path.as_deref().is_some_and(is_open_to_all)
-        && let Err(error) = authenticator.exposure.admit(&parts, authenticator.requires_auth())
-    {
+
+    let requires_auth = authenticator.requires_auth();
+    if let Err(error) = authenticator.exposure.admit(&parts, requires_auth) {
         return error.into_response();
     }
-    if path.as_deref() == Some(DASHBOARD)
+    if requires_auth
+        && path.as_deref() == Some(DASHBOARD)
         && matches!(authenticator.identify(&mut parts), Err(error) if error.needs_sign_in())
     {
         return Redirect::to("../signin").into_response();
     }
-    if permission == Permission::Public {
+    if permission == Permission::Public || !requires_auth {
         return next.run(Request::from_parts(parts, body)).await;
     }
+
     let from = authenticator.address(&parts);
     let method = parts.method.clone();
     let path = parts.uri.path().to_owned();
     let mut actor = None;
-    let authorised = match authenticator.identify(&mut parts) {
-        Ok(None) => return next.run(Request::from_parts(parts, body)).await,
-        Ok(Some(identified)) => actor.insert(identified).authorise(permission, &method),
-        Err(error) => Err(error),
-    };
+    let authorised = authenticator.identify(&mut parts).and_then(|it| actor.insert(it).authorise(permission, &method));
     let mut response = match authorised {
         Ok(identity) => {
             parts.extensions.insert(identity);
