@@ -1,5 +1,5 @@
 # Entry points; the logic is in scripts/.
-.PHONY: help setup build run install uninstall package dist dev lint check test test-slow release-check test-skipped test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
+.PHONY: help setup build run install uninstall package dist dev lint check test test-slow release-check test-skipped test-dashboard test-package test-rabbitmq4 compat fuzz soak bench bench-fleet bench-features bench-joins bench-zones bench-rollouts bench-shared bench-report fix clean
 
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 RELEASE := $(TARGET)/release/grapevine
@@ -92,6 +92,9 @@ bench: ## benchmark the codec, merging, reconciliation and the simulator
 
 bench-fleet: build ## compare delivery to many machines with other tools (needs root): make bench-fleet ROWS="build-host stamped" REPEAT=3
 	@scripts/bench-fleet.sh --repeat $(or $(REPEAT),1) $(ROWS)
+
+bench-features: build ## time commands and API requests with 10,000 and 100,000 files, and with 100 and 1,000 operations
+	@python3 bench/fleet/features.py "$(RELEASE)"
 
 bench-joins: build ## measure 300 machines that join at once, and peers with 25 and 250 deployments
 	@python3 bench/fleet/scale.py "$(RELEASE)"
