@@ -105,6 +105,7 @@ async fn files_with_one_name_are_listed_with_a_way_to_choose() {
         assert!(terminal.run(0, &format!("{} --json", hint(&text, "status"))).contains(&newer.id));
     }
     assert_eq!(workspace.json::<Vec<FileOut>>("ls READ").len(), 1);
+    assert!(!workspace.run("ls EAD").contains("README.md"));
     workspace.refuses("status README.md --json", "use an ID");
 }
 
