@@ -8,8 +8,9 @@ use crate::wire::layout::{Extent, Layout, MAX_PACKS, Pack};
 
 /// Smaller blobs are always stored whole, which costs less than the extra files and syncs.
 pub const MIN_SHARED_BYTES: u64 = 4 << 20;
-/// The packs of a blob hold at most its size divided by this in data that it does not use.
-const UNUSED_DIVISOR: u64 = 4;
+/// The packs of a blob hold at most its size divided by this in data that it does not use. A rebuild often changes a third of
+/// the chunks, and a stricter limit would make every host copy the rest each time.
+const UNUSED_DIVISOR: u64 = 2;
 
 /// The `len` bytes at `to` in a blob equal those at `from` in its base.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -212,18 +213,29 @@ mod tests {
             matches.push(Match { to: rest, from: rest, len: SIZE - rest });
             layout = plan(SIZE, &matches, &layout, Packing::Dense);
             assert_eq!(Layout::decode(&layout.encode(&[])).map(|(it, _)| it.size_bytes()), Some(SIZE));
-            assert!(layout.packs.iter().map(|pack| pack.data_bytes).sum::<u64>() <= SIZE + SIZE / 4);
+            assert!(layout.packs.iter().map(|pack| pack.data_bytes).sum::<u64>() <= SIZE + SIZE / 2);
             written += layout.packs[0].data_bytes;
         }
         assert!(written / 3000 < SIZE / 300, "{} bytes per version", written / 3000);
     }
 
     #[test]
+    fn rebuilds_write_only_the_third_that_they_change() {
+        let mut matches = Matches::default();
+        matches.push(Match { to: SIZE / 3, from: SIZE / 3, len: SIZE - SIZE / 3 });
+        let mut layout = Layout::whole("first".to_owned(), SIZE);
+        for _ in 0..3 {
+            layout = plan(SIZE, &matches, &layout, Packing::Dense);
+            assert_eq!(Vec::from_iter(layout.packs.iter().map(|pack| pack.data_bytes)), [SIZE / 3, SIZE]);
+        }
+    }
+
+    #[test]
     fn a_blob_that_uses_little_of_its_base_is_stored_whole() {
         let mut matches = Matches::default();
-        matches.push(Match { to: 5, from: 0, len: SIZE / 2 });
+        matches.push(Match { to: 5, from: 0, len: SIZE / 3 });
         let planned = plan(SIZE, &matches, &Layout::whole("base".to_owned(), SIZE), Packing::Sparse);
         assert_eq!(planned, Layout::whole(String::new(), SIZE));
-        assert_eq!(matches.gaps(0..SIZE), [0..5, SIZE / 2 + 5..SIZE]);
+        assert_eq!(matches.gaps(0..SIZE), [0..5, SIZE / 3 + 5..SIZE]);
     }
 }
