@@ -8,9 +8,8 @@ use crate::ids::PeerId;
 
 /// One connection carries this much per round trip whatever the sender's load.
 const ONE_CONNECTION_BYTES: u64 = 5 << 19;
-/// New connections need about ten round trips to reach their speed, so they start once the first has reached this.
-const PROMISING_BYTES: u64 = 128 << 10;
-/// A smaller download ends before they are of use.
+/// New connections need about ten round trips to reach their speed. A smaller download ends before that, and a larger one cannot
+/// afford to measure its first connection before it opens the others.
 const MIN_MISSING_BYTES: u64 = 32 << 20;
 
 /// What further connections to a peer would do.
@@ -44,7 +43,7 @@ fn judge(sources: &[&Source], missing_bytes: u64, rate_limit: Option<u64>) -> Pa
     let carried = per_round_trip(sources.iter().map(|source| source.throughput.rate()).fold(0, u64::saturating_add));
     if carried < ONE_CONNECTION_BYTES && sources.iter().all(|source| source.has_settled()) {
         Parallelism::Useless
-    } else if carried >= PROMISING_BYTES && missing_bytes >= MIN_MISSING_BYTES {
+    } else if missing_bytes >= MIN_MISSING_BYTES {
         Parallelism::MayHelp
     } else {
         Parallelism::Unknown
@@ -77,7 +76,7 @@ mod tests {
         for (case, source, missing_bytes, limit, expected) in [
             ("at the buffer's limit", source(80, 45 * MB, 9), large, None, Parallelism::MayHelp),
             ("still speeding up", source(80, 5 * MB, 1), large, None, Parallelism::MayHelp),
-            ("not measured", source(80, 0, 0), large, None, Parallelism::Unknown),
+            ("just begun", source(80, 0, 0), large, None, Parallelism::MayHelp),
             ("nearly done", source(80, 45 * MB, 9), 1 << 20, None, Parallelism::Unknown),
             ("near", source(2, 1000 * MB, 9), large, None, Parallelism::Useless),
             ("slow", source(80, 12 * MB, 9), large, None, Parallelism::Useless),
