@@ -8,8 +8,8 @@ use crate::ids::PeerId;
 
 /// One connection carries this much per round trip whatever the sender's load.
 const ONE_CONNECTION_BYTES: u64 = 5 << 19;
-/// New connections need about ten round trips to reach their speed. A smaller download ends before that, and a larger one cannot
-/// afford to measure its first connection before it opens the others.
+/// New connections need about ten round trips to reach their speed, so they open with the first request for chunks. A smaller
+/// download ends before they are of use.
 const MIN_MISSING_BYTES: u64 = 32 << 20;
 
 /// What further connections to a peer would do.
@@ -43,7 +43,7 @@ fn judge(sources: &[&Source], missing_bytes: u64, rate_limit: Option<u64>) -> Pa
     let carried = per_round_trip(sources.iter().map(|source| source.throughput.rate()).fold(0, u64::saturating_add));
     if carried < ONE_CONNECTION_BYTES && sources.iter().all(|source| source.has_settled()) {
         Parallelism::Useless
-    } else if missing_bytes >= MIN_MISSING_BYTES {
+    } else if missing_bytes >= MIN_MISSING_BYTES && sources.iter().any(|source| source.is_sending()) {
         Parallelism::MayHelp
     } else {
         Parallelism::Unknown
@@ -55,15 +55,16 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::content::io::RequestId;
     use crate::time::Instant;
 
     const MB: u32 = 1_000_000;
 
-    /// Returns a connection that has carried `rate` bytes per second for that many seconds.
+    /// Returns a connection that has carried `rate` bytes per second for that many seconds, and has been asked for more.
     fn source(round_trip_ms: u64, rate: u32, seconds: u64) -> Source {
         let mut source = Source::new(PeerId([1; 32]), Instant::START);
         source.record_round_trip(Duration::from_millis(round_trip_ms));
-        source.throughput.start(Instant::START);
+        source.on_request(RequestId(1), u64::from(rate) * (seconds + 1), Instant::START);
         for quarter in 1..=4 * seconds {
             source.on_bytes(rate / 4, Instant::START + Duration::from_millis(250 * quarter));
         }
@@ -76,7 +77,8 @@ mod tests {
         for (case, source, missing_bytes, limit, expected) in [
             ("at the buffer's limit", source(80, 45 * MB, 9), large, None, Parallelism::MayHelp),
             ("still speeding up", source(80, 5 * MB, 1), large, None, Parallelism::MayHelp),
-            ("just begun", source(80, 0, 0), large, None, Parallelism::MayHelp),
+            ("just asked", source(80, MB, 0), large, None, Parallelism::MayHelp),
+            ("has no chunks", source(80, 0, 0), large, None, Parallelism::Unknown),
             ("nearly done", source(80, 45 * MB, 9), 1 << 20, None, Parallelism::Unknown),
             ("near", source(2, 1000 * MB, 9), large, None, Parallelism::Useless),
             ("slow", source(80, 12 * MB, 9), large, None, Parallelism::Useless),
