@@ -154,8 +154,11 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
 
     // A viewer and a user with grants work with other people's artifacts. The JSON of those has other fields, so a script
     // must ask for it.
-    let me = session.client.me().await?;
-    if !all && me.role != UserRole::Viewer && me.grants.is_empty() {
+    if !all
+        && let me = session.client.me().await?
+        && me.role != UserRole::Viewer
+        && me.grants.is_empty()
+    {
         match session.list_own(&me, prefix).await {
             Ok(files) => {
                 print::own_names(&files, &deployed, &mut out).and_then(|()| out.flush())?;

@@ -1,4 +1,4 @@
-//! `history`, `diff` and `ls --all`.
+//! `history`, `diff` and `ls`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -11,7 +11,6 @@ use grapevine_control::wire::deploy_status::VersionOut;
 use grapevine_control::wire::release_status::page_of;
 use grapevine_control::wire::releases::DiffOut;
 use shared::format::printable;
-use shared::ids::UserId;
 use shared::wire::directory::MEDIA_TYPE;
 use shared::wire::identity::IdentityOut;
 use shared::wire::rest::FileOut;
@@ -60,12 +59,10 @@ impl Session {
     /// Returns the user's files whose names begin with `prefix`, sorted by name. Of several files with one name, the oldest
     /// is first.
     pub async fn list_own(&self, me: &IdentityOut, prefix: Option<&str>) -> Result<Vec<FileOut>, ClientError> {
-        let owner = self.client.user().map(UserId::as_str).or(me.user.as_deref());
-
         // The server searches for a substring, and includes shared files.
         let mut files: Vec<_> = self.client.files(prefix).try_collect().await?;
         let prefix = nfc(prefix.unwrap_or_default());
-        files.retain(|file| owner == Some(&file.owner_id) && nfc(&file.filename).starts_with(&*prefix));
+        files.retain(|file| me.user.as_ref() == Some(&file.owner_id) && nfc(&file.filename).starts_with(&*prefix));
 
         files.sort_by_cached_key(|file| (nfc(&file.filename).into_owned(), file.id.clone()));
         Ok(files)
