@@ -44,8 +44,12 @@ pub fn progress(operation: &Operation) -> String {
     }
 
     let service = service.as_deref().unwrap_or_default();
-    let failure = if failed.is_empty() { String::new() } else { format!("; {}", operation.failure()) };
-    let lead = format!("{service}: restarted on {done} of {}{failure}", counted((*total).into(), "machine"));
+    let trouble = match operation.outcome {
+        OperationOutcome::Open | OperationOutcome::Succeeded if failed.is_empty() => String::new(),
+        OperationOutcome::Open => format!("; {}", operation.failure()),
+        _ => format!("; {}", operation.result()),
+    };
+    let lead = format!("{service}: restarted on {done} of {}{trouble}", counted((*total).into(), "machine"));
     join(lead, &[("restarting", active), ("waiting for the return of", absent)], obstacle(operation))
 }
 
