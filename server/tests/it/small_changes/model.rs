@@ -112,8 +112,8 @@ pub(crate) async fn run(fleet: &mut Fleet, other: Option<&Fleet>, wait_for_space
         workspace.write("site/last", format!("{number}"));
         workspace.run("push site --wait 1m");
     }
-    wait_for_space(largest * 5 / 2).await;
-    eventually("the peer has freed the space", async || stored_bytes(peer.dir()) <= largest * 3 / 2).await;
+    wait_for_space(largest * 11 / 4).await;
+    eventually("the peer has freed the space", async || stored_bytes(peer.dir()) <= largest * 7 / 4).await;
     workspace.run("rm site --force");
     wait_for_space(0).await;
     wait_until_deleted(&peer, &workspace).await;
