@@ -15,7 +15,7 @@ const MAX_EXPANSIONS: usize = 1024;
 /// Selects the names that match any of its patterns, in composed or decomposed Unicode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameFilter {
-    /// Each has its text before the first wildcard, which rules out most names far sooner than the pattern does.
+    /// Maps each pattern to its text before the first wildcard, which rules out most names far sooner than the pattern does.
     patterns: BTreeMap<Pattern, String>,
 }
 

@@ -157,7 +157,7 @@ impl Permission {
 
 /// Matches the routes that reveal nothing and take no token. A load balancer checks the first, and errors link to the others.
 fn is_open_to_all(path: &str) -> bool {
-    path == "/health" || path.starts_with("/docs")
+    matches!(path, "/health" | "/docs") || path.starts_with("/docs/")
 }
 
 fn is_read(method: &Method) -> bool {
