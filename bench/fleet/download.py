@@ -22,6 +22,11 @@ events {{}}
 http {{
     access_log off;
     sendfile on;
+    client_body_temp_path temporary;
+    proxy_temp_path temporary;
+    fastcgi_temp_path temporary;
+    uwsgi_temp_path temporary;
+    scgi_temp_path temporary;
     server {{ listen 127.0.0.1:{port}; root {root}; }}
 }}
 """
@@ -33,7 +38,7 @@ def nginx() -> Iterator[int]:
     port = free_port()
     config = Path("nginx.conf").resolve()
     config.write_text(NGINX.format(port=port, root=config.parent))
-    with subprocess.Popen(["nginx", "-p", config.parent, "-c", config, "-e", "nginx.log"]) as process:
+    with subprocess.Popen(["nginx", "-p", config.parent, "-c", config, "-e", "stderr"]) as process:
         try:
             wait_until_listening(process, port)
             yield port

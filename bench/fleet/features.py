@@ -27,6 +27,7 @@ GRANTS = 10
 MACHINES = 3
 UPLOADERS = 8
 REPEATS = 5
+START_S = 60
 SERVICE = '[[peer.service]]\nname = "shop"\ndeploy = "admin/shop={}"\nreload = "true"\nhealth = "true"\n'
 
 # `admin` owns the service, `bulk` owns the files, and `bob` has the grants and one file.
@@ -138,6 +139,13 @@ class Fleet:
     def listed(self, path: str) -> list[dict[str, Any]]:
         return list(json.loads(self.get("admin", path)))
 
+    def wait_for_machines(self) -> None:
+        deadline = time.monotonic() + START_S
+        while len(self.listed("/machines?state=online")) <= MACHINES:
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"the machines were not online within {START_S} s")
+            time.sleep(0.1)
+
     def add_files(self, total: int) -> None:
         def upload(first: int) -> None:
             with self.connect() as connection:
@@ -165,6 +173,7 @@ class Fleet:
         return {name: times[-REPEATS:] for name, times in timings.items()}
 
     def measure(self) -> Timings:
+        Path("shop/page").write_text("for the dry run")
         shop = self.listed("/names?name=shop")[0]["id"]
         actions: dict[str, Callable[[], object]] = {}
         for user, lines in COMMANDS.items():
@@ -207,8 +216,7 @@ def started_fleet() -> Iterator[Fleet]:
             Path(f"{name}.toml").write_text(SERVICE.format(Path.cwd() / f"{name}-live"))
             peers.enter_context(machine(name, invitation, "--config", f"{name}.toml"))
         peers.enter_context(machine("archive", invitation))
-        while len(fleet.listed("/machines?deploys=admin/shop")) < MACHINES:
-            time.sleep(0.1)
+        fleet.wait_for_machines()
 
         Path("shop").mkdir()
         Path("shop/page").write_text("first version")
@@ -220,7 +228,7 @@ def started_fleet() -> Iterator[Fleet]:
 
 
 def print_table(columns: list[Timings]) -> None:
-    print("| User and action | " + " | ".join(f"{scale} times the usual size" for scale in SCALES) + " |")
+    print("| User and action | " + " | ".join(f"{FILES * scale:,} files" for scale in SCALES) + " |")
     print("|---|" + "---:|" * len(SCALES))
     for name in sorted(columns[-1], key=lambda name: -statistics.median(columns[-1][name])):
         cells = " | ".join(f"{statistics.median(column[name]) * 1000:.0f} ms" for column in columns)
