@@ -128,9 +128,9 @@ fn password_in_the_url_is_sent_unless_a_token_needs_the_header() {
     let front = Proxy::recording(fleet.port);
     let url = format!("http://ci:p%2Fw@127.0.0.1:{}", front.port);
     workspace.run(&format!("ls --url {url}"));
-    assert_eq!(front.count(CREDENTIALS), 4, "the grants, the names, the files and the releases");
+    assert_eq!(front.count(CREDENTIALS), 3, "the grants, the files and the releases");
     assert_watch_connects(&mut workspace.command(&format!("watch {url} --json")));
-    assert_eq!(front.count(CREDENTIALS), 5);
+    assert_eq!(front.count(CREDENTIALS), 4);
     workspace.refuses(&format!("ls --url {url} --token secret"), "both need the Authorization header");
     assert!(!expect(0, workspace.command("ls --help").env("GRAPEVINE_URL", url)).stdout.contains("p%2Fw"));
 }
