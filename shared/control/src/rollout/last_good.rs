@@ -1,6 +1,6 @@
 //! Decides which version a rollback returns to by default, and what speaks against the others.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use shared::format::{counted, printable};
 
@@ -32,8 +32,8 @@ pub fn judge(history: &mut [VersionOut], circumstances: impl Fn(&VersionOut) -> 
     let first_reported = history.iter().rfind(has_results).map_or(u64::MAX, |it| it.file.version);
     let exposed_until = history.iter().filter_map(|it| it.note.exposed_until).max().unwrap_or(0);
 
-    let mut retained: HashMap<_, Vec<_>> = HashMap::new();
-    let mut aborted: HashMap<_, Vec<_>> = HashMap::new();
+    let mut retained: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let mut aborted: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for version in history.iter() {
         if !version.file.pruned {
             retained.entry(&version.file.content_hash).or_default().push(version);
