@@ -21,6 +21,7 @@ pid nginx.pid;
 events {{}}
 http {{
     access_log off;
+    log_not_found off;
     sendfile on;
     client_body_temp_path temporary;
     proxy_temp_path temporary;
