@@ -8,8 +8,8 @@ use crate::wire::layout::{Extent, Layout, MAX_PACKS, Pack};
 
 /// Smaller blobs are always stored whole, which costs less than the extra files and syncs.
 pub const MIN_SHARED_BYTES: u64 = 4 << 20;
-/// The packs of a blob hold at most its size divided by this in data that it does not use. A rebuild often changes a third of
-/// the chunks, and a stricter limit would make every host copy the rest each time.
+/// The packs of a blob hold at most its size divided by this in data that it does not use. Reinstalling a Python environment
+/// changes 30% of its chunks, so with a limit of a quarter, every host would copy the rest each time.
 const UNUSED_DIVISOR: u64 = 2;
 
 /// The `len` bytes at `to` in a blob equal those at `from` in its base.
