@@ -4,6 +4,7 @@ use std::fs;
 
 use grapevine_testbed::client::Workspace;
 use grapevine_testbed::fleet::Fleet;
+use reqwest::Method;
 use serde_json::{Value, json};
 use shared::wire::accounts::UserRole;
 use shared::wire::fleet::MachineState;
@@ -48,6 +49,21 @@ async fn user_name_need_not_be_ascii() {
     workspace.write("app", "one");
     workspace.run("push app --user josé");
     assert_eq!(workspace.json::<Vec<FileOut>>("ls --user josé")[0].filename, "app");
+}
+
+#[tokio::test]
+async fn ls_leaves_out_the_files_that_others_have_shared() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    let shared = fleet.upload("of-alice", b"1").await;
+    let share =
+        fleet.request(Method::POST, &format!("/shares/{}", shared.id)).json(&json!({ "target_user_id": "bob" }));
+    share.send().await.unwrap().error_for_status().unwrap();
+    workspace.write("of-bob", "2");
+    workspace.run("push of-bob --user bob");
+
+    let listed = workspace.run("ls --user bob");
+    assert!(listed.contains("of-bob") && !listed.contains("of-alice"), "{listed}");
 }
 
 mod slow {
