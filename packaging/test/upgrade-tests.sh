@@ -36,11 +36,15 @@ shop_is_undisturbed() {
 
 # build_next_release DIR: writes a package and an installer like this release's, whose version has the same length and is higher.
 build_next_release() {
-    local root=$WORK/next-package checksum
+    local root=$WORK/next-package checksum start
     THIS_VERSION=$(dpkg-deb --field "$PACKAGES"/grapevine_*.deb Version)
     NEXT_VERSION=9${THIS_VERSION:1}
     dpkg-deb --raw-extract "$PACKAGES"/grapevine_*.deb "$root"
-    LC_ALL=C sed -i "s/${THIS_VERSION//./\\.}/$NEXT_VERSION/g" "$root/usr/bin/grapevine" "$root/DEBIAN/control"
+
+    # Optimised code copies a short string in words, so only the version's first four bytes stay together.
+    start=${THIS_VERSION:0:4}
+    LC_ALL=C sed -i "s/${start//./\\.}/${NEXT_VERSION:0:4}/g" "$root/usr/bin/grapevine" "$root/DEBIAN/control"
+
     mkdir "$1"
     dpkg-deb -Zgzip -z1 --build "$root" "$1"
     checksum=$(cd "$1" && sha256sum -- *.deb)
