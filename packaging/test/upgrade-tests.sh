@@ -23,15 +23,15 @@ on_upgraded() {
 }
 
 # Prints the releases of the running peers, as the server knows them, in order.
-peer_versions() { as_admin depot "grapevine machines" | grep -P '^up\d\s+online' | grep -oP '\s\K\d+\.\d+\.\d+(?=\s)' | sort | xargs; }
+peer_versions() { as_admin updater "grapevine machines" | grep -P '^up\d\s+online' | grep -oP '\s\K\d+\.\d+\.\d+(?=\s)' | sort | xargs; }
 
 installed_count() { on_upgraded grapevine --version | { grep -cF "$1" || true; }; }
 
-upgrade_fleet() { as_admin depot "$(example $UPGRADE_GUIDE "Upgrade Grapevine on a whole fleet" 1)"; }
+upgrade_fleet() { as_admin updater "$(example $UPGRADE_GUIDE "Upgrade Grapevine on a whole fleet" 1)"; }
 
 shop_is_undisturbed() {
     prints "$SHOP_INVOCATIONS" on_upgraded systemctl show --property InvocationID shop
-    as_admin depot "grapevine status --service shop --wait 1m"
+    as_admin updater "grapevine status --service shop --wait 1m"
 }
 
 # build_next_release DIR: writes a package and an installer like this release's, whose version has the same length and is higher.
@@ -53,26 +53,26 @@ build_next_release() {
 
 upgrade_is_set_up_without_a_restart() {
     local line number peers
-    boot_app_server depot 10.0.0.140 "sudo sh dist/install.sh --server"
-    line=$(on depot grapevine cluster invite --address 10.0.0.140:9001 --label role=web --uses 3 2>&1 | grep -o 'curl .*')
+    boot_app_server updater 10.0.0.140 "sudo sh dist/install.sh --server"
+    line=$(on updater grapevine cluster invite --address 10.0.0.140:9001 --label role=web --uses 3 2>&1 | grep -o 'curl .*')
     for number in 1 2 3; do
         boot_bare "up$number" "10.0.0.14$number"
         as_admin "up$number" "$line --config-from admin/fleet --unconfined"
     done
-    as_admin depot "cp -r dist/example/fleet . && grapevine push ./fleet && grapevine push dist/example/shop"
+    as_admin updater "cp -r dist/example/fleet . && grapevine push ./fleet && grapevine push dist/example/shop"
     SHOP_INVOCATIONS=$(on_upgraded systemctl show --property InvocationID shop)
     peers=$(on_upgraded systemctl show --property InvocationID grapevine-peer)
 
-    example $UPGRADE_GUIDE "Set it up once" 1 | as_admin depot "cat >fleet/upgrade.toml"
-    example $UPGRADE_GUIDE "Set it up once" 2 | as_admin depot "cat >upgrade-grapevine.service"
-    as_admin depot "$(example $UPGRADE_GUIDE "Set it up once" 3)"
+    example $UPGRADE_GUIDE "Set it up once" 1 | as_admin updater "cat >fleet/upgrade.toml"
+    example $UPGRADE_GUIDE "Set it up once" 2 | as_admin updater "cat >upgrade-grapevine.service"
+    as_admin updater "$(example $UPGRADE_GUIDE "Set it up once" 3)"
     on_upgraded journalctl --unit upgrade-grapevine --grep 'is already installed'
     on_upgraded systemctl is-enabled upgrade-grapevine
     prints "$peers" on_upgraded systemctl show --property InvocationID grapevine-peer
 
-    on depot rm -r /home/admin/dist
-    build_next_release "$WORK/depot/home/admin/next"
-    on depot mv /home/admin/next /home/admin/dist
+    on updater rm -r /home/admin/dist
+    build_next_release "$WORK/updater/home/admin/next"
+    on updater mv /home/admin/next /home/admin/dist
 }
 
 # break_dpkg COMMAND: on every machine, an installation of the next release runs the command instead, and then fails.
@@ -95,7 +95,7 @@ failed_installer_stops_the_upgrade_at_one_machine() {
     shows $UPGRADE_GUIDE "If an installer fails" 1 "$WORK/report"
     on_upgraded journalctl --unit upgrade-grapevine | prints 1 grep -c 'No space left on device'
     prints 0 installed_count "$NEXT_VERSION"
-    eventually as_admin depot "grep 'healthy on 3 of 3' <(grapevine status --service grapevine)"
+    eventually as_admin updater "grep 'healthy on 3 of 3' <(grapevine status --service grapevine)"
     shop_is_undisturbed
 }
 
@@ -106,7 +106,7 @@ installer_that_fails_after_the_restart_stops_it_too() {
     exits_with 1 upgrade_fleet | tee "$WORK/report"
     prints 1 grep -cP ': up\d failed: ' "$WORK/report"
     prints "$THIS_VERSION $THIS_VERSION $NEXT_VERSION" peer_versions
-    eventually as_admin depot "grep 'which is newer than' <(grapevine status --service grapevine)"
+    eventually as_admin updater "grep 'which is newer than' <(grapevine status --service grapevine)"
     shop_is_undisturbed
     on_upgraded rm /usr/local/sbin/dpkg
 }
@@ -133,15 +133,15 @@ repeated_push_upgrades_every_machine() {
     upgrade_fleet | tee "$WORK/report"
     shows $UPGRADE_GUIDE "Upgrade Grapevine on a whole fleet" 2 "$WORK/report"
     prints "$NEXT_VERSION $NEXT_VERSION $NEXT_VERSION" peer_versions
-    as_admin depot "grapevine status --service grapevine"
+    as_admin updater "grapevine status --service grapevine"
     shop_is_undisturbed
 }
 
 rollback_fails_and_downgrades_nothing() {
-    exits_with 1 as_admin depot "grapevine rollback grapevine --to 1" | tee "$WORK/report"
+    exits_with 1 as_admin updater "grapevine rollback grapevine --to 1" | tee "$WORK/report"
     grep 'which is newer than' "$WORK/report"
     prints 3 installed_count "$NEXT_VERSION"
     shop_is_undisturbed
     on_upgraded systemctl stop grapevine-peer shop upgrade-grapevine
-    on depot systemctl stop grapevine-server
+    on updater systemctl stop grapevine-server
 }
