@@ -114,7 +114,8 @@ pub struct List {
     /// List only artifacts whose names begin with this text.
     #[arg(value_name = "PREFIX", env = "GRAPEVINE_LS_PREFIX")]
     pub prefix: Option<String>,
-    /// List every artifact that you may see, as `OWNER/NAME`. Admins and viewers see those of all owners.
+    /// List every artifact that you may see, as `OWNER/NAME`. Admins and viewers see those of all owners. With `--json`, they
+    /// have the fields of `GET /rollouts`.
     #[arg(long, env = "GRAPEVINE_LS_ALL")]
     pub all: bool,
     #[command(flatten)]

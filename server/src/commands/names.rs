@@ -160,6 +160,8 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
         && me.grants.is_empty()
     {
         match session.list_own(&me, prefix).await {
+            // As in every command, `ci/si` means the names of `ci` if none of the user's own begins with it.
+            Ok(files) if files.is_empty() && prefix.is_some_and(|prefix| prefix.contains('/')) => {}
             Ok(files) => {
                 print::own_names(&files, &deployed, &mut out).and_then(|()| out.flush())?;
                 remark(deployed.exceptions(files.iter().map(|file| file.id.as_str())));
@@ -170,12 +172,7 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
         }
     }
 
-    // Without `--all`, the prefix may omit the owner.
-    let prefix = prefix.unwrap_or_default();
-    let mut files = session.list_all(if all { prefix } else { "" }).await?;
-    files.retain(|file| {
-        all || file.filename.starts_with(prefix) || format!("{}/{}", file.owner_id, file.filename).starts_with(prefix)
-    });
+    let files = session.list_all(prefix.unwrap_or_default(), !all).await?;
     let mut files: Vec<_> = files.into_iter().map(|file| deployed.delivery(file)).collect();
     if common.json {
         files.dedup_by_key(|file| (file.owner_id.clone(), file.filename.clone()));

@@ -47,11 +47,17 @@ impl Session {
     }
 
     /// Returns the files of every owner that the caller may see, sorted by `OWNER/NAME`, which must begin with `prefix`.
-    /// Of several files with one name, the oldest is first.
-    pub async fn list_all(&self, prefix: &str) -> Result<Vec<DeliveryOut>, PublishError> {
+    /// With `may_omit_owner`, `NAME` may begin with it instead. Of several files with one name, the oldest is first.
+    pub async fn list_all(&self, prefix: &str, may_omit_owner: bool) -> Result<Vec<DeliveryOut>, PublishError> {
         let client = self.client.acting_for(None);
         let mut files = client.deliveries(None).await?;
-        files.retain(|file| format!("{}/{}", file.owner_id, file.filename).starts_with(prefix));
+        let prefix = nfc(prefix);
+        let has_prefix = |name: &str| nfc(name).starts_with(&*prefix);
+        files.retain(|file| {
+            has_prefix(&format!("{}/{}", file.owner_id, file.filename))
+                || (may_omit_owner && has_prefix(&file.filename))
+        });
+
         files.sort_by(|a, b| (&a.owner_id, &a.filename, &a.id).cmp(&(&b.owner_id, &b.filename, &b.id)));
         Ok(files)
     }

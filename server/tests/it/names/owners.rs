@@ -66,6 +66,32 @@ async fn ls_leaves_out_the_files_that_others_have_shared() {
     assert!(listed.contains("of-bob") && !listed.contains("of-alice"), "{listed}");
 }
 
+#[tokio::test]
+async fn prefix_of_ls_may_name_an_owner() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    fleet.upload("site", b"1").await;
+    fleet.upload("notes", b"2").await;
+
+    let listed = workspace.run("ls alice/si");
+    assert!(listed.contains("alice/site") && !listed.contains("notes"), "{listed}");
+}
+
+#[tokio::test]
+async fn prefix_of_ls_matches_both_unicode_forms() {
+    let fleet = Fleet::open(0, &[]);
+    let workspace = Workspace::new(&fleet);
+    fleet.upload("\u{e9}-composed", b"1").await;
+    fleet.upload("e\u{301}-decomposed", b"2").await;
+
+    for prefix in ["\u{e9}", "e\u{301}"] {
+        for args in [prefix.to_owned(), format!("{prefix} --json"), format!("alice/{prefix} --all")] {
+            let listed = workspace.run(&format!("ls {args}"));
+            assert!(listed.contains("-composed") && listed.contains("-decomposed"), "{args}: {listed}");
+        }
+    }
+}
+
 mod slow {
     use super::*;
 

@@ -12,7 +12,6 @@ use axum::http::{HeaderMap, Response, StatusCode, header};
 use axum::response::IntoResponse as _;
 use grapevine_base::blocking::spawn_blocking;
 use grapevine_base::names::QualifiedName;
-use grapevine_base::unicode::nfc;
 use grapevine_control::wire::publication::{CandidateOut, PublishOut};
 use grapevine_control::wire::releases::DiffOut;
 use grapevine_control::wire::set::MemberIn;
@@ -452,7 +451,6 @@ pub(crate) async fn list_names(
     Query(NamesQuery { limit, after, prefix, name }): Query<NamesQuery>,
 ) -> Result<Response<Body>, ApiError> {
     let limit = pagination::limit(limit)?;
-    let prefix = prefix.map(|prefix| nfc(&prefix).into_owned());
     let mut files = Vec::new();
     if let Some(name) = name {
         match state.store.named(qualify(user, &name)?).await {

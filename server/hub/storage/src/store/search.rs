@@ -1,5 +1,7 @@
 //! SQL queries that list files and look them up by name.
 
+use std::collections::BTreeSet;
+
 use grapevine_base::names::QualifiedName;
 use grapevine_base::unicode::{fold, nfc, nfd};
 use grapevine_sqlite::DbError;
@@ -70,7 +72,8 @@ pub(super) fn last_stamp_named(sql: &dyn Sql, name: &QualifiedName) -> Result<Op
     Ok(last.map(|last| Stamp(last.cast_unsigned())))
 }
 
-/// Returns the oldest file of up to `limit` names that begin with `prefix` and sort after `after`, sorted by name.
+/// Returns the oldest file of up to `limit` names that begin with `prefix`, in its composed or decomposed form, and sort
+/// after `after`, sorted by name.
 pub(super) fn names(
     sql: &dyn Sql,
     owner: &UserId,
@@ -91,8 +94,16 @@ pub(super) fn names(
                         SELECT * FROM files WHERE id = v.file AND version = v.version AND owner = ?1 AND deleted = 0 OFFSET 0
                     ) f
                     WHERE v.name >= ?2 AND v.name <> ?3 AND v.name < ?4 ORDER BY v.name, v.file LIMIT ?5";
-    let (first, end) = (prefix.max(after), format!("{prefix}{}", char::MAX));
-    sql.all(sql.pick(sqlite, postgres), params![owner.as_str(), first, after, end, limit], record)
+
+    // `POST /files` stores a name as it is spelled.
+    let mut files = Vec::new();
+    for prefix in BTreeSet::from([nfc(prefix).into_owned(), nfd(prefix)]) {
+        let (first, end) = (after.max(prefix.as_str()), format!("{prefix}{}", char::MAX));
+        files.extend(sql.all(sql.pick(sqlite, postgres), params![owner.as_str(), first, after, end, limit], record)?);
+    }
+    files.sort_by(|a, b| a.name.cmp(&b.name));
+    files.truncate(limit as usize);
+    Ok(files)
 }
 
 /// Lists the files of all owners, or those visible to `user`, in the order of [`list`]. `name` must match in one of the

@@ -50,6 +50,7 @@ async fn check_contract<P: Backend>() {
     search_sorts_and_paginates(&P::new()).await;
     names::concurrent_publications_share_one_file(&P::new()).await;
     names::names_are_listed_rolled_back_and_deleted(&P::new()).await;
+    names::pages_of_names_match_both_forms_of_a_prefix(&P::new()).await;
     names::status_queries_see_every_owner(&P::new()).await;
     names::outcome_is_not_replaced_by_one_with_fewer_machines(&P::new()).await;
     names::lost_files_are_recovered_from_peers(&P::new(), &P::new()).await;

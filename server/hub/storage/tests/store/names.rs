@@ -83,6 +83,22 @@ pub(crate) async fn names_are_listed_rolled_back_and_deleted(backend: &impl Back
     assert_eq!(publish(&store, "web/a", b"one").await.file.version, Version(5));
 }
 
+pub(crate) async fn pages_of_names_match_both_forms_of_a_prefix(backend: &impl Backend) {
+    let store = backend.open().await;
+    let names = ["e\u{301}1", "e\u{301}2", "\u{e9}3", "\u{e9}4"];
+    for name in names.into_iter().chain(["e", "f"]) {
+        create(&store, "alice", name, b"").await;
+    }
+
+    for prefix in ["\u{e9}", "e\u{301}"] {
+        let page = async |after: &str| {
+            names_of(store.names(user("alice"), prefix.to_owned(), after.to_owned(), 3).await.unwrap())
+        };
+        assert_eq!(page("").await, names[..3]);
+        assert_eq!(page(names[2]).await, names[3..]);
+    }
+}
+
 pub(crate) async fn status_queries_see_every_owner(backend: &impl Backend) {
     let store = backend.open().await;
     let (own, other) = (create(&store, "alice", "e\u{301}", b"1").await, create(&store, "bob", "b", b"2").await);
