@@ -28,10 +28,8 @@ fi
 
 if docker compose version >/dev/null 2>&1; then
     stage "Compose file" docker compose --file packaging/compose.yaml config --quiet
-elif have docker-compose; then
-    stage "Compose file" docker-compose --file packaging/compose.yaml config --quiet
 else
-    say "skipped the Compose file: Docker Compose not found in PATH"
+    say "skipped the Compose file: 'docker compose' not found"
 fi
 
 read -ra parts <<<"${GRAPEVINE_TEST_PARTS:-}"
