@@ -152,6 +152,8 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
         return Ok(print::json(&listed, &mut out)?);
     }
 
+    let mut may_omit_owner = !all;
+
     // A viewer and a user with grants work with other people's artifacts. The JSON of those has other fields, so a script
     // must ask for it.
     if !all
@@ -161,7 +163,9 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
     {
         match session.list_own(&me, prefix).await {
             // As in every command, `ci/si` means the names of `ci` if none of the user's own begins with it.
-            Ok(files) if files.is_empty() && prefix.is_some_and(|prefix| prefix.contains('/')) => {}
+            Ok(files) if files.is_empty() && prefix.is_some_and(|prefix| prefix.contains('/')) => {
+                may_omit_owner = false;
+            }
             Ok(files) => {
                 print::own_names(&files, &deployed, &mut out).and_then(|()| out.flush())?;
                 remark(deployed.exceptions(files.iter().map(|file| file.id.as_str())));
@@ -172,7 +176,7 @@ pub(super) async fn list(List { prefix, all, common }: List) -> anyhow::Result<(
         }
     }
 
-    let files = session.list_all(prefix.unwrap_or_default(), !all).await?;
+    let files = session.list_all(prefix.unwrap_or_default(), may_omit_owner).await?;
     let mut files: Vec<_> = files.into_iter().map(|file| deployed.delivery(file)).collect();
     if common.json {
         files.dedup_by_key(|file| (file.owner_id.clone(), file.filename.clone()));

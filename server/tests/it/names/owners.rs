@@ -55,7 +55,7 @@ async fn user_name_need_not_be_ascii() {
 async fn ls_leaves_out_the_files_that_others_have_shared() {
     let fleet = Fleet::open(0, &[]);
     let workspace = Workspace::new(&fleet);
-    let shared = fleet.upload("of-alice", b"1").await;
+    let shared = fleet.upload("web/of-alice", b"1").await;
     let share =
         fleet.request(Method::POST, &format!("/shares/{}", shared.id)).json(&json!({ "target_user_id": "bob" }));
     share.send().await.unwrap().error_for_status().unwrap();
@@ -64,6 +64,7 @@ async fn ls_leaves_out_the_files_that_others_have_shared() {
 
     let listed = workspace.run("ls --user bob");
     assert!(listed.contains("of-bob") && !listed.contains("of-alice"), "{listed}");
+    assert!(!workspace.run("ls web/ --user bob").contains("of-alice"));
 }
 
 #[tokio::test]

@@ -98,7 +98,8 @@ pub(super) fn names(
     // `POST /files` stores a name as it is spelled.
     let mut files = Vec::new();
     for prefix in BTreeSet::from([nfc(prefix).into_owned(), nfd(prefix)]) {
-        let (first, end) = (after.max(prefix.as_str()), format!("{prefix}{}", char::MAX));
+        let first = after.max(prefix.as_str());
+        let end = format!("{prefix}{}", char::MAX);
         files.extend(sql.all(sql.pick(sqlite, postgres), params![owner.as_str(), first, after, end, limit], record)?);
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));
